@@ -62,6 +62,7 @@ mod signals;
 mod start;
 mod sync;
 mod sync_ids;
+mod sync_order;
 mod three_nodes;
 mod tls;
 mod traffic;

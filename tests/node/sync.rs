@@ -156,30 +156,6 @@ fn a_dump_can_be_synced_to_another_node() {
     assert_eq!(text.trim(), "No differences.");
 }
 
-#[test]
-fn a_dump_names_the_routes_whose_order_it_loses() {
-    let node = Node::start(&[]);
-    for (name, path) in [
-        ("a1", "/a"),
-        ("a2", "/a"),
-        ("below", "/a/b"),
-        ("b1", "~/b$"),
-        ("b2", "~/b$"),
-        ("stable", "/c"),
-        ("new", "/c"),
-    ] {
-        let route = json!({"name": name, "paths": [path]});
-        node.admin.add("/routes", route);
-    }
-    let canary = json!({"name": "canary", "config": {"percentage": 100}});
-    node.admin.add("/routes/new/plugins", canary);
-    let said = node.run(&["config", "dump"]).stderr;
-    assert_eq!(said.matches("the order of").count(), 2, "{said}");
-    for name in ["'a1'", "'a2'", "'b1'", "'b2'"] {
-        assert!(said.contains(name), "{said}");
-    }
-}
-
 const LOGINS: &str = "\
 _format_version: '3.0'
 consumers:

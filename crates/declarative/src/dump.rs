@@ -1,7 +1,7 @@
 //! Writes a configuration as people write it: nested, with names instead of IDs, and without
 //! defaults.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use schema::{EntitySchema, FieldKind, Object, RecordSchema, ValidationContext, Value, validate};
@@ -33,6 +33,8 @@ pub struct DumpOptions<'a> {
     pub ids: bool,
     /// The tags that all rows have. They are written once, in `_info`.
     pub select_tags: &'a [String],
+    /// Further fields of the routes with these IDs, which keep their order.
+    pub route_order: Option<&'a HashMap<Uuid, Object>>,
 }
 
 /// A document with these rows, which `catalog` contains.
@@ -162,6 +164,11 @@ impl DumpWriter<'_> {
             body.remove("id");
         }
         body.extend(always);
+        if schema.name == "routes"
+            && let Some(fields) = self.options.route_order.and_then(|all| all.get(&row.id))
+        {
+            body.extend(fields.clone());
+        }
         for (field, to) in schema.record.foreign_keys() {
             let id = body.get(field.name).and_then(|key| key.get("id")?.as_str());
             match id.map(str::to_owned) {

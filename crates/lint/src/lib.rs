@@ -30,7 +30,6 @@ use troop_snapshot::analysis::effective::{ClientScope, EffectivePlugins};
 use troop_snapshot::{RouteEntry, Snapshot};
 
 pub use files::lint_file;
-pub use routes::tied_routes;
 
 /// Rules of plugins whose findings come before those about templates. Others need no entry.
 const LISTED_EARLY: [&str; 4] = [

@@ -2,7 +2,6 @@
 //! without limits; upstreams without targets.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 
 use troop_catalog::{Catalog, Row};
 use troop_http::Method;
@@ -11,7 +10,6 @@ use troop_model::{PluginRow, Route};
 use troop_plugin::listing::Listing;
 use troop_plugin::registry::shared_route;
 use troop_plugin::{Descriptor, Exchange, Phases};
-use troop_routing::router::normal_form::ConditionsKey;
 use troop_snapshot::analysis::protection::address_condition;
 use troop_snapshot::analysis::sample_requests::{COMMON_METHODS, SampleRequest, probes};
 use troop_snapshot::weighted_routes::SplitKey;
@@ -385,33 +383,6 @@ impl Linter<'_> {
             }
         }
     }
-}
-
-/// Pairs of routes with the same conditions, so that their age or ID decides. The older one is
-/// first. Omits those between which a plugin or a weight chooses, and those of disabled services.
-pub fn tied_routes(catalog: &Catalog) -> Vec<[Arc<Route>; 2]> {
-    let is_disabled = |route: &Route| {
-        let service = route.service.as_ref();
-        let row = service.and_then(|service| catalog.get("services", &service.id));
-        row.is_some_and(|row| row.object().get("enabled").is_some_and(|on| *on == false))
-    };
-    let mut routes: Vec<_> = catalog
-        .rows("routes")
-        .filter_map(|row| row.typed::<Route>())
-        .filter(|route| route.is_http() && !is_disabled(route))
-        .filter(|route| !shares_requests(catalog, route))
-        .collect();
-    routes.sort_by_key(|route| (route.created_at, route.id));
-    let mut oldest = HashMap::new();
-    let mut pairs = Vec::new();
-    for route in routes {
-        let key = ConditionsKey::of(&route);
-        let first = oldest.entry(key).or_insert_with(|| Arc::clone(&route));
-        if first.id != route.id && !are_one_split(first, &route) {
-            pairs.push([Arc::clone(first), route]);
-        }
-    }
-    pairs
 }
 
 pub(super) fn are_one_split(one: &Route, other: &Route) -> bool {

@@ -42,7 +42,7 @@ pub fn differences(
     state: &ConfiguredNode,
     in_parts: bool,
 ) -> anyhow::Result<Option<String>> {
-    let requests = requests(found, file, &state.catalog, in_parts);
+    let requests = requests(found, file, &state.catalog, state.router_flavor, in_parts);
     if !state.has_batch && requests.iter().any(|(_, request)| request.has_hash) {
         return fail(
             "nothing was changed: the file has hashes of passwords, and Kong would take them for \
@@ -89,10 +89,7 @@ pub fn differences(
             });
         }
         if done == 0 && !pending.is_empty() {
-            print_error(
-                "this takes several changes, so an error can leave some of them in effect; until \
-                 a new route exists, another one that matches gets its requests, even a public one",
-            );
+            print_error("this takes several changes, so an error can leave some of them in effect");
         }
         done += batch.len();
         progress.set(done);

@@ -10,6 +10,7 @@ mod parts;
 mod progress;
 mod report;
 mod requests;
+mod route_order;
 mod variables;
 mod warnings;
 
@@ -26,7 +27,6 @@ use troop_declarative::diff::{
 use troop_declarative::dump::{DumpOptions, dump};
 use troop_declarative::secrets::may_have_placeholder;
 use troop_declarative::{IdSalt, yaml};
-use troop_lint::tied_routes;
 use troop_model::{EXPRESSIONS, LISTENERS, TRADITIONAL};
 use troop_routing::router::RouterFlavor;
 
@@ -413,7 +413,12 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
 fn compare(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<Vec<RowDifference>> {
     let owned = Ownership { tags: &file.tags };
     let context = state.schemas.context();
-    let found = differences(&state.catalog, &file.rows, owned, &context);
+    let mut found = differences(&state.catalog, &file.rows, owned, &context);
+    // Kong may not let a sync change the age of a route.
+    if state.has_batch {
+        route_order::add_differences(&mut found, &file.rows, &state.catalog);
+    }
+
     let taken = taken_over(&state.catalog, &found, owned);
     if !taken.is_empty() {
         return fail(format!(
@@ -474,9 +479,11 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
         .flat_map(|entity| state.catalog.rows(entity.name))
         .filter(|row| owned.includes(row, &state.catalog));
     let rows: Vec<Arc<Row>> = rows.cloned().collect();
+    let route_order = route_order::dumped_fields(&state.catalog, state.router_flavor);
     let dump_options = DumpOptions {
         ids: options.with_id,
         select_tags: &options.select_tags,
+        route_order: Some(&route_order),
     };
     let context = state.schemas.context();
     let document = dump(&state.catalog, &rows, dump_options, &context);
@@ -504,7 +511,6 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
     if lacks_secrets {
         print_error(&format!("warning: {HIDDEN_SECRETS}"));
     }
-    warn_of_lost_order(&state, owned, options.with_id);
     let mut certificates = state.catalog.rows("certificates");
     if certificates.any(|row| is_from_acme(row, &state.catalog)) {
         print_error(
@@ -527,27 +533,6 @@ pub fn dump_config(options: &DumpCommand, name: Program) -> CommandResult {
         );
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Names the routes whose order depends on creation times or IDs that a dump leaves out.
-fn warn_of_lost_order(state: &ConfiguredNode, owned: Ownership<'_>, has_ids: bool) {
-    let catalog = &state.catalog;
-    for pair in tied_routes(catalog) {
-        // only IDs decide between expressions
-        let is_kept = has_ids && pair[0].expression.is_some();
-        if let [Some(first), Some(second)] = pair.map(|route| catalog.get("routes", &route.id))
-            && !is_kept
-            && (owned.includes(first, catalog) || owned.includes(second, catalog))
-        {
-            print_error(&format!(
-                "not in the dump: the order of {} and {}, which match the same requests with the \
-                 same priority. On another gateway, either may get them, with its own plugins. \
-                 Change or delete one of them",
-                label(first, catalog),
-                label(second, catalog)
-            ));
-        }
-    }
 }
 
 fn has_users(connection: &NodeConnection) -> anyhow::Result<bool> {

@@ -1,13 +1,18 @@
 //! Divides the differences of a sync into units that can be separate changes.
 //!
 //! Any mix of old and new routes or plugins can let the wrong clients in. So they change at once,
-//! and a sync fails rather than dividing them, unless it only adds routes.
+//! and a sync fails rather than dividing them, unless it only adds routes. Those are added in the
+//! order of their precedence, so that none gets the requests of a route that is still missing.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
+use schema::Value;
 use troop_catalog::{Catalog, Row};
 use troop_declarative::diff::RowDifference;
-use troop_model::Service;
+use troop_model::{PluginRow, Route, Service};
+use troop_routing::router::RouterFlavor;
+use troop_routing::router::precedence::steps_for_adding;
 use troop_snapshot::references::named_entities;
 use uuid::Uuid;
 
@@ -32,7 +37,7 @@ pub enum SyncStage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SyncPosition {
     pub stage: SyncStage,
-    /// Orders the units of a stage by their first differences.
+    /// Orders the units of a stage: new routes by their steps, others by their first differences.
     first: usize,
 }
 
@@ -40,6 +45,7 @@ pub struct SyncPosition {
 pub fn ordered<'a>(
     found: &'a [RowDifference],
     present: &Catalog,
+    flavor: RouterFlavor,
 ) -> Vec<(SyncPosition, &'a RowDifference)> {
     let staged = Vec::from_iter(stages(found, present).into_iter().zip(found));
     let new_route = |difference: &RowDifference| {
@@ -51,6 +57,11 @@ pub fn ordered<'a>(
         .iter()
         .filter(|(stage, _)| *stage == SyncStage::Routing);
     let only_adds_routes = routing.all(|(_, each)| new_route(each).is_some());
+    let steps = if only_adds_routes {
+        steps_of_routes(found, flavor)
+    } else {
+        HashMap::new()
+    };
     let rules = found
         .iter()
         .map(RowDifference::row)
@@ -70,11 +81,24 @@ pub fn ordered<'a>(
                 owner(difference.row(), "consumers").filter(|id| with_changed_rules.contains(id))
             }
         };
-        let first = unit.map_or(at, |id| *firsts.entry((stage, id)).or_insert(at));
+        let step = unit.filter(|_| stage == SyncStage::Routing);
+        let first = match step.and_then(|route| steps.get(&route)) {
+            Some(step) => *step,
+            None => unit.map_or(at, |id| *firsts.entry((stage, id)).or_insert(at)),
+        };
         ordered.push((SyncPosition { stage, first }, difference));
     }
     ordered.sort_by_key(|(position, _)| *position);
     ordered
+}
+
+/// The step in which each new route is added, by its ID.
+fn steps_of_routes(found: &[RowDifference], flavor: RouterFlavor) -> HashMap<Uuid, usize> {
+    let rows = found.iter().map(RowDifference::row);
+    let rows = rows.filter(|row| row.schema.name == "routes");
+    let routes: Vec<Arc<Route>> = rows.filter_map(|row| row.typed()).collect();
+    let ids = routes.iter().map(|route| route.id);
+    ids.zip(steps_for_adding(&routes, flavor)).collect()
 }
 
 /// The stage of each difference.
@@ -104,6 +128,14 @@ struct StageRules<'a> {
     hosts: HashSet<String>,
     /// Consumers and groups that plugins know by name, and that change with them.
     named: HashSet<Uuid>,
+    /// The names in the `allow` lists of new and changed plugins.
+    allowed: HashSet<String>,
+    /// The names in their `deny` lists.
+    denied: HashSet<String>,
+    /// The names of new and changed consumer groups.
+    group_names: HashMap<Uuid, String>,
+    /// The rows that the sync deletes.
+    deleted: HashSet<(&'static str, Uuid)>,
 }
 
 impl<'a> StageRules<'a> {
@@ -121,10 +153,37 @@ impl<'a> StageRules<'a> {
                 named.extend([holder.id, group.row().id]);
             }
         }
-        Self {
+        let mut rules = Self {
             present,
             hosts: services.map(|service| service.host.to_string()).collect(),
             named,
+            allowed: HashSet::new(),
+            denied: HashSet::new(),
+            group_names: HashMap::new(),
+            deleted: HashSet::new(),
+        };
+        for difference in found {
+            rules.note(difference);
+        }
+        rules
+    }
+
+    fn note(&mut self, difference: &RowDifference) {
+        let row = difference.row();
+        match (row.schema.name, difference) {
+            (entity, RowDifference::Deleted(_)) => {
+                self.deleted.insert((entity, row.id));
+            }
+            ("consumer_groups", _) => self
+                .group_names
+                .extend(row.name().map(|name| (row.id, name))),
+            ("plugins", _) => {
+                if let Some(plugin) = row.typed::<PluginRow>() {
+                    add_listed_names(&plugin.config, "allow", &mut self.allowed);
+                    add_listed_names(&plugin.config, "deny", &mut self.denied);
+                }
+            }
+            _ => {}
         }
     }
 
@@ -140,6 +199,9 @@ impl<'a> StageRules<'a> {
         if is_created && self.is_unused(row) {
             return SyncStage::Prepare;
         }
+        if self.is_needed_by_plugins(difference) {
+            return SyncStage::Routing;
+        }
         let moves = difference
             .versions()
             .any(|each| each.parents() != row.parents());
@@ -152,6 +214,10 @@ impl<'a> StageRules<'a> {
         }
         match (entity, difference) {
             _ if has_consumer => SyncStage::Consumers,
+            // A group's restrictions stay until its members have moved to another group.
+            ("plugins", RowDifference::Deleted(_)) if self.ends_with_its_group(row) => {
+                SyncStage::CleanUp
+            }
             ("consumers", RowDifference::Updated { .. }) => SyncStage::Consumers,
             // consumers and their credentials refer to these
             ("consumers" | "consumer_groups" | "ca_certificates", RowDifference::Deleted(_)) => {
@@ -159,6 +225,41 @@ impl<'a> StageRules<'a> {
             }
             _ => SyncStage::Routing,
         }
+    }
+
+    /// Whether changed plugins would admit a consumer by mistake until this difference is applied:
+    /// it joins a group that they deny, or leaves one that they allow.
+    fn is_needed_by_plugins(&self, difference: &RowDifference) -> bool {
+        let (left, joined) = match difference {
+            RowDifference::Created(row) => (None, Some(row)),
+            RowDifference::Updated { before, after, .. } => (Some(before), Some(after)),
+            RowDifference::Deleted(row) => (Some(row), None),
+        };
+        let [left, joined] = [left, joined].map(|row| self.group_of(row?));
+
+        left != joined
+            && (left.is_some_and(|group| self.allowed.contains(&group))
+                || joined.is_some_and(|group| self.denied.contains(&group)))
+    }
+
+    /// The name of the group, if the row makes a consumer a member of one.
+    fn group_of(&self, row: &Row) -> Option<String> {
+        match row.schema.name {
+            "acls" => Some(row.object().get("group")?.as_str()?.to_owned()),
+            "consumer_group_consumers" => {
+                let id = owner(row, "consumer_groups")?;
+                let changed = self.group_names.get(&id).cloned();
+                changed.or_else(|| self.present.get("consumer_groups", &id)?.name())
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a plugin's consumer group is deleted, and its route or service isn't.
+    fn ends_with_its_group(&self, plugin: &Row) -> bool {
+        let parents = plugin.parents().into_iter();
+        let deleted = parents.filter(|parent| self.deleted.contains(parent));
+        deleted.map(|(entity, _)| entity).eq(["consumer_groups"])
     }
 
     /// Whether a new row changes nothing for the present routes and consumers.
@@ -195,6 +296,20 @@ impl<'a> StageRules<'a> {
     }
 }
 
+/// Adds the texts of all lists with this name in a plugin's configuration, at any depth.
+fn add_listed_names(config: &Value, list: &str, names: &mut HashSet<String>) {
+    let listed = config[list].as_array().into_iter().flatten();
+    names.extend(listed.filter_map(Value::as_str).map(str::to_owned));
+
+    let fields = config
+        .as_object()
+        .into_iter()
+        .flat_map(|fields| fields.values());
+    for nested in fields.chain(config.as_array().into_iter().flatten()) {
+        add_listed_names(nested, list, names);
+    }
+}
+
 /// The consumers that plugins use for requests without a credential, before or after the sync.
 fn anonymous_consumers(found: &[RowDifference], present: &Catalog) -> HashSet<Uuid> {
     let rows = |entity: &'static str| {
@@ -221,9 +336,7 @@ fn owner(row: &Row, entity: &str) -> Option<Uuid> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use serde_json::{Value, json};
+    use serde_json::json;
     use troop_catalog::Schemas;
     use troop_declarative::diff::{Ownership, differences};
     use troop_plugin::entities::entity;
@@ -243,7 +356,7 @@ mod tests {
             created("routes", 2, json!({})),
             created("plugins", 3, ban),
         ];
-        let ordered = ordered(&found, &Catalog::default());
+        let ordered = ordered(&found, &Catalog::default(), RouterFlavor::default());
         let units = ordered.chunk_by(|one, other| one.0 == other.0);
         let ids =
             units.map(|unit| Vec::from_iter(unit.iter().map(|(_, each)| each.row().id.as_u128())));
@@ -305,7 +418,7 @@ mod tests {
             Ownership { tags: &[] },
             &schemas.context(),
         );
-        let ordered = ordered(&found, &present);
+        let ordered = ordered(&found, &present, RouterFlavor::default());
         assert_eq!(ordered.len(), 14);
         assert_eq!(ordered.chunk_by(|one, other| one.0 == other.0).count(), 1);
     }

@@ -7,11 +7,13 @@ use serde_json::json;
 use troop_catalog::{Catalog, Row, unique_values};
 use troop_declarative::diff::RowDifference;
 use troop_model::{ConsumerGroupConsumer, Target};
+use troop_routing::router::RouterFlavor;
 use uuid::Uuid;
 
 use super::body;
 use super::files::StateFile;
 use super::parts::{SyncPosition, ordered};
+use super::route_order::{CREATED_AT, sent_time};
 
 /// A request to the Admin API.
 pub struct ApplyRequest {
@@ -28,13 +30,14 @@ pub fn requests(
     found: &[RowDifference],
     file: &StateFile,
     present: &Catalog,
+    flavor: RouterFlavor,
     in_parts: bool,
 ) -> Vec<(SyncPosition, ApplyRequest)> {
     // these rows still have their old values
     let mut pending: HashSet<_> = found.iter().map(|found| key(found.row())).collect();
     let (mut deleted, mut requests) = (HashSet::new(), Vec::new());
     let positioned = match in_parts {
-        true => ordered(found, present),
+        true => ordered(found, present, flavor),
         // a single unit, which is never split
         false => Vec::from_iter(found.iter().map(|each| (SyncPosition::default(), each))),
     };
@@ -63,7 +66,11 @@ pub fn requests(
             });
         }
         let is_new = is_deleted || matches!(difference, RowDifference::Created(_));
-        add(ApplyRequest::write(row, is_new, file));
+        let mut request = ApplyRequest::write(row, is_new, file);
+        if let Some(time) = sent_time(difference) {
+            request.body[CREATED_AT] = time;
+        }
+        add(request);
     }
     requests
 }
@@ -218,7 +225,7 @@ mod tests {
             warnings: Vec::new(),
             variables: Default::default(),
         };
-        let requests = requests(&found, &file, &catalog, in_parts);
+        let requests = requests(&found, &file, &catalog, RouterFlavor::default(), in_parts);
         for (_, request) in &requests {
             let (_, path) = request.path.split_once('/').expect("a path");
             let (name, id) = path.split_once('/').unwrap_or((path, ""));

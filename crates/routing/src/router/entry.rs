@@ -264,6 +264,11 @@ impl<'a> RouteConditions<'a> {
     }
 }
 
+/// Whether a value can match both lists. An empty list matches all values.
+fn intersect<T>(one: &[T], other: &[T], overlap: impl Fn(&T, &T) -> bool) -> bool {
+    one.is_empty() || other.is_empty() || one.iter().any(|a| other.iter().any(|b| overlap(a, b)))
+}
+
 impl IndexedRoute {
     /// Prefixes of all paths that can match.
     pub fn prefixes(&self) -> impl Iterator<Item = &str> {
@@ -293,6 +298,21 @@ impl IndexedRoute {
             None if self.created_at > selected.created_at => "was created later",
             None => "was created in the same second and has a higher ID",
         }
+    }
+
+    /// Whether both entries may match a request whose path they both match. A request that repeats
+    /// a header with different values doesn't count, as its client can choose either route anyway.
+    pub fn shares_requests(&self, other: &Self) -> bool {
+        let share_headers = self.headers.iter().all(|(name, own)| {
+            let mut others = other.headers.iter();
+            others.all(|(other_name, values)| {
+                !same_name(name.as_bytes(), other_name.as_bytes())
+                    || intersect(own, values, HeaderPattern::overlaps)
+            })
+        });
+        share_headers
+            && intersect(&self.methods, &other.methods, String::eq)
+            && intersect(&self.hosts, &other.hosts, |a, b| a.name.overlaps(&b.name))
     }
 
     /// Whether the entry matches a request whose path is known to match.

@@ -127,7 +127,7 @@ struct RouteExpression {
 
 /// The greatest has precedence.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct RouteOrder {
+pub(super) struct RouteOrder {
     priority: u64,
     /// On a listener, the older route wins a tie, and then the one whose name comes first. Other
     /// routes keep Kong's order.
@@ -136,7 +136,7 @@ struct RouteOrder {
 }
 
 impl RouteOrder {
-    fn of(route: &Route) -> Self {
+    pub(super) fn of(route: &Route) -> Self {
         let seniority = route.listeners.as_ref().map(|_| {
             // Names are compared by their parts, so `shop.web` comes before `shop-2.web`.
             let name = route.name.as_ref().map(|name| name.replace('.', "\0"));

@@ -9,6 +9,7 @@ mod index;
 pub mod normal_form;
 pub mod overlap;
 pub mod pattern;
+pub mod precedence;
 mod streams;
 pub mod upstream_path;
 

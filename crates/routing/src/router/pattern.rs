@@ -95,6 +95,16 @@ impl HeaderPattern {
         }
     }
 
+    /// Whether a value may match both.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Exact(value), pattern) | (pattern, Self::Exact(value)) => {
+                pattern.matches(value.as_bytes())
+            }
+            (Self::Pattern(_), Self::Pattern(_)) => true,
+        }
+    }
+
     pub fn matches(&self, value: &[u8]) -> bool {
         match self {
             Self::Exact(exact) => value.eq_ignore_ascii_case(exact.as_bytes()),
