@@ -113,6 +113,16 @@ consumers:
   acls: [{group: staff}]
 "#;
 
+#[test]
+fn a_part_of_a_url_is_shown_as_the_name_of_its_variable() {
+    let (pipeline, service) = (Pipeline::start(), "services:\n- name: s\n  url: <API>\n");
+    pipeline.sync(service, &[("API", "http://api.test:8471/a")]);
+
+    let text = pipeline.sync(service, &[("API", "http://api.test:8472/a")]);
+    assert_has(&text, &[r#"port: "******" -> "${DECK_API}""#]);
+    assert_lacks(&text, &["847", "api.test"]);
+}
+
 /// The secrets are short, so that only their places can tell that they must be hidden.
 #[test]
 fn the_new_and_the_earlier_values_of_variables_are_hidden() {

@@ -42,6 +42,7 @@ mod metrics;
 mod missing_plugins;
 mod next_steps;
 mod nginx_directives;
+mod operator_commands;
 mod overload;
 mod ownership;
 mod paths;

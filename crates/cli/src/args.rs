@@ -542,14 +542,14 @@ pub enum ConfigCommand {
     },
     /// Write a file that offers the operations of an OpenAPI description as MCP tools.
     Openapi2mcp(Box<super::openapi2mcp::OpenApiOptions>),
-    /// Export the configuration to a file.
+    /// Export the configuration to a file. Another node is only used with --address.
     #[command(name = "db_export")]
     DbExport {
         /// File to write: JSON if its name ends in .json, otherwise YAML. - is standard output.
         #[arg(default_value = "kong.yml")]
         file: PathBuf,
         #[command(flatten)]
-        location: NodeLocation,
+        node: NodeAccess,
     },
 }
 

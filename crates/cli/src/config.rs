@@ -23,7 +23,7 @@ use troop_settings::Settings;
 use troop_settings::value::Database;
 use troop_store::{EmbeddedStore, Store, load};
 
-use super::args::{ConfigCommand, MissingPlugins, NodeLocation, WithoutPlugins};
+use super::args::{ConfigCommand, MissingPlugins, NodeAccess, NodeLocation, WithoutPlugins};
 use super::changes::print_warnings_of;
 use super::connection::NodeConnection;
 use super::missing_plugins::{LEAVE_OUT, print_kept};
@@ -53,7 +53,7 @@ pub fn run(command: &ConfigCommand, name: Program) -> CommandResult {
             missing,
             location,
         } => import(file, missing, location, name),
-        ConfigCommand::DbExport { file, location } => export(file, location, name),
+        ConfigCommand::DbExport { file, node } => export(file, node, name),
         ConfigCommand::Diff {
             against,
             non_zero_exit_code,
@@ -304,8 +304,18 @@ fn import_to(
     }
 }
 
-fn export(file: &Path, location: &NodeLocation, name: Program) -> CommandResult {
+fn export(file: &Path, node: &NodeAccess, name: Program) -> CommandResult {
     must_not_exist(file)?;
+    if node.address.is_some() {
+        let connection = NodeConnection::open(node, name)?;
+        write_rows(file, &super::remote_backup::rows(&connection)?)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if let Some(option) = node.remote_option() {
+        return fail(format!("{option} needs --address"));
+    }
+
+    let location = &node.location;
     let running = running_settings(location)?;
     let rows = if process::running(&running)?.is_some() {
         process::must_respond(&running, name)?;

@@ -29,6 +29,7 @@ mod output;
 mod privileges;
 mod process;
 mod reference;
+mod remote_backup;
 mod running_rows;
 mod sync;
 mod table;

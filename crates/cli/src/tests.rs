@@ -122,11 +122,23 @@ fn what_is_imported_comes_out_again() {
         location: location.clone(),
     })
     .expect("imported");
-    run(ConfigCommand::DbExport {
-        file: folder.join("out.yml"),
-        location: location.clone(),
-    })
-    .expect("exported");
+    let paths = ["out.yml", "troop.conf", "prefix"].map(|name| folder.join(name));
+    let [out, conf, prefix] = paths.each_ref().map(|path| path.to_str().expect("UTF-8"));
+    let words = [
+        "troop",
+        "config",
+        "db_export",
+        out,
+        "-c",
+        conf,
+        "-p",
+        prefix,
+    ];
+    let Command::Config { command } = Args::try_parse_from(words).expect("a good line").command
+    else {
+        panic!("another command");
+    };
+    run(command).expect("exported");
     let exported = std::fs::read_to_string(folder.join("out.yml")).expect("a file");
     for part in [
         "_format_version: '3.0'",

@@ -1,10 +1,13 @@
 //! `alerts`, `requests` and `quotas`: what is failing, and why.
 
 use std::process::ExitCode;
+use std::time::SystemTime;
 
 use clap::Args as ClapArgs;
 use serde_json::Value;
 use troop_admin_core::page::escape;
+use troop_runtime::services::counters::Period;
+use troop_runtime::services::printable::{end_of_wait, window_length};
 
 use super::args::NodeAccess;
 use super::connection::NodeConnection;
@@ -146,14 +149,25 @@ fn quota_line(quota: &Value) -> Vec<String> {
         number.map_or_else(|| "?".to_owned(), |number| number.to_string())
     });
 
+    let reset = quota["reset"].as_u64().unwrap_or_default();
     let place = named("route").or_else(|| named("service"));
     vec![
         entity_name(&quota["plugin"]),
         place.unwrap_or_else(|| "all routes".to_owned()),
         named("node").unwrap_or_else(|| "all nodes".to_owned()),
-        format!("{used} of {limit} per {} s", quota["window"]),
-        format!("resets in {} s", quota["reset"]),
+        format!("{used} of {limit} per {}", window_of(quota)),
+        format!("resets {}", end_of_wait(reset, SystemTime::now())),
     ]
+}
+
+/// `month` or `30 days`. Only `rate-limiting` follows the calendar.
+fn window_of(quota: &Value) -> String {
+    let seconds = quota["window"].as_u64().unwrap_or_default();
+    let mut periods = Period::ALL.into_iter();
+    match periods.find(|period| period.seconds() == seconds) {
+        Some(period) if quota["plugin"]["name"] == "rate-limiting" => period.name().to_owned(),
+        _ => window_length(seconds),
+    }
 }
 
 fn path_of(options: &RequestsOptions) -> String {

@@ -166,6 +166,17 @@ impl Template {
         }
     }
 
+    /// Stands for a value that is computed from a text with variables, such as the port of a URL.
+    fn derived(source: &str, value: &Value) -> Self {
+        let names = source.split(MARK).skip(1).step_by(2);
+        Self {
+            marked: names
+                .flat_map(|name| [MARK].into_iter().chain(name.chars()).chain([MARK]))
+                .collect(),
+            filled: text_of(value),
+        }
+    }
+
     /// `Bearer ${DECK_TOKEN}`
     fn with_names(&self) -> String {
         replace_marks(&self.marked, |name| match name {
@@ -357,8 +368,15 @@ impl PlaceFinder<'_> {
                     let path = path_of(within, &name);
                     match with_marks.get(&name) {
                         Some(marked) if *marked == filled => {}
-                        Some(marked) if has_variable(marked) => self.add(&path, marked, None),
-                        _ => self.add_opaque(&path),
+                        Some(part @ Value::String(marked))
+                            if filled == self.marked.filled(marked) =>
+                        {
+                            self.add(&path, part, None);
+                        }
+                        _ => {
+                            let template = Template::derived(text, &filled);
+                            self.place(&path).templates.push(template);
+                        }
                     }
                 }
             }

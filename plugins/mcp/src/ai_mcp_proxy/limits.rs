@@ -10,6 +10,7 @@ use troop_kit::limits::resets::counted_id;
 use troop_kit::limits::store::CounterStore;
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::{Env, Exchange, Services, now};
+use troop_runtime::services::printable::{end_of_wait, window_length};
 
 use super::config::{LimitConfig, LimitIdentifier, PLUGIN_NAME};
 use super::rights::Caller;
@@ -145,10 +146,12 @@ impl CallLimit {
             Some(_) => called_tool,
             None => self.config.counted_method(),
         };
-        let message = format!(
-            "Rate limit exceeded for {counted}: {limit} per {window_size} seconds. Try again in \
-             {seconds} seconds."
+        let (window, end) = (
+            window_length(*window_size),
+            end_of_wait(seconds, SystemTime::now()),
         );
+        let message =
+            format!("Rate limit exceeded for {counted}: {limit} per {window}. Try again {end}.");
         RpcError::for_model(429, message).with_header("Retry-After", seconds.to_string())
     }
 }

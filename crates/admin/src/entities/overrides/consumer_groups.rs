@@ -200,6 +200,18 @@ async fn join(call: AdminRequest, side: MembershipSide) -> AdminResult {
     if named.is_empty() {
         return Err(AdminResponse::message(400, format!("must provide {name}")));
     }
+
+    // This doesn't depend on the names, so it doesn't reveal which of them exist.
+    if call
+        .user
+        .as_ref()
+        .is_some_and(|user| !user.sees(other.entity().name))
+    {
+        let path = other.entity().path();
+        let message = format!("to name a {name}, your role needs the action 'read' on /{path}");
+        return Err(AdminResponse::message(403, message));
+    }
+
     let mut changes = Vec::new();
     let mut joined = Vec::new();
     for segment in named {
