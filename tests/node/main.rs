@@ -25,6 +25,7 @@ mod descriptors;
 mod diff;
 mod doubtful_files;
 mod durability;
+mod early_rejections;
 mod forwarded_for;
 mod grpc;
 mod handover;

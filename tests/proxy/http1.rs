@@ -359,16 +359,6 @@ fn requests_and_idle_connections_time_out() {
 }
 
 #[test]
-fn a_client_that_reads_after_its_whole_upload_gets_an_early_response() {
-    on_worker(async {
-        let site = TestServer::new(ClientLimits::default());
-        let mut wire = site.connect().await;
-        wire.send(post("/ignore", &"x".repeat(20 << 20))).await;
-        assert_eq!(statuses(&wire.rest().await), ["200"]);
-    });
-}
-
-#[test]
 fn the_header_timeout_covers_all_headers() {
     on_worker(async {
         let site = TestServer::new(ClientLimits {

@@ -22,6 +22,7 @@ use tokio::time::{Interval, MissedTickBehavior, sleep};
 use troop_plugin::exchange::ClientInfo;
 use troop_proxy::handler::{ClientConnection, RequestHandler};
 use troop_proxy::server::counters::ConnectionPhase;
+use troop_proxy::server::lingering::Lingering;
 use troop_proxy::server::tls;
 use troop_proxy::server::worker::{ConnectionMonitor, Direction};
 
@@ -136,6 +137,8 @@ impl ConnectionHandle {
             last_response_turn: Cell::new(None),
             is_reusable: Cell::new(true),
             input: Cell::new(Input::Expected),
+            has_unread_body: Cell::new(false),
+            lingering_task: Cell::new(None),
         });
         actix_rt::spawn(Rc::clone(&connection).supervise());
         Ok(Self(connection))
@@ -173,6 +176,10 @@ pub struct Connection {
     /// False once a response has announced that the connection will be closed.
     is_reusable: Cell<bool>,
     input: Cell<Input>,
+    /// Whether a response has started before its request was read to the end.
+    has_unread_body: Cell<bool>,
+    /// The monitor only wakes the supervisor, which passes that on to this task.
+    lingering_task: Cell<Option<Waker>>,
 }
 
 impl Connection {
@@ -264,6 +271,25 @@ impl Connection {
         self.is_reusable.set(false);
     }
 
+    /// Notes that the client may still be uploading when the connection is closed.
+    pub fn leave_body_unread(&self) {
+        self.has_unread_body.set(true);
+    }
+
+    /// Takes the result of a read after the last response, and is ready when the socket can be
+    /// closed.
+    pub fn poll_linger(
+        &self,
+        cx: &Context<'_>,
+        lingering: &mut Option<Lingering>,
+        read: Poll<io::Result<usize>>,
+    ) -> Poll<()> {
+        let start = || Lingering::start(&self.monitor, self.has_unread_body.get());
+        let lingering = lingering.get_or_insert_with(start);
+        self.lingering_task.set(Some(cx.waker().clone()));
+        lingering.poll(cx, &self.monitor, read)
+    }
+
     /// Starts the send timeout: a response has handed a chunk to actix-web.
     pub fn begin_send(&self) {
         self.blocked_responses.set(self.blocked_responses.get() + 1);
@@ -327,6 +353,9 @@ impl Connection {
             self.supervisor.replace(Some(cx.waker().clone()));
             if self.socket.borrow().is_none() {
                 return Poll::Ready(None);
+            }
+            if let Some(task) = self.lingering_task.take() {
+                task.wake();
             }
             if self.worker.state().closing() {
                 self.enter(ConnectionState::Stopping);

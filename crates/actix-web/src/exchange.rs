@@ -196,10 +196,15 @@ fn start_response(mut active: ActiveExchange, original: &OriginalRequest) -> Htt
         x.response.headers.remove("last-modified");
     }
 
+    let is_read = data.as_ref().is_none_or(|data| data.is_read.get());
+    if !is_read && x.response.tunnel.is_none() {
+        connection.leave_body_unread();
+    }
+
     let keep_alive = original.keep_alive
         && !original.is_upgrade
         && connection.is_reusable()
-        && data.as_ref().is_none_or(|data| data.is_read.get())
+        && is_read
         && connection.served() < worker.limits().keepalive_requests
         && !engine.draining()
         && !is_turned_away(x);
@@ -261,6 +266,7 @@ fn reject(
         .engine()
         .reject(&rejected, &connection.client);
     connection.forbid_reuse();
+    connection.leave_body_unread();
 
     if head.version == ActixVersion::HTTP_2 {
         // A body would wait for the client's flow control, and no limit counts such a stream.

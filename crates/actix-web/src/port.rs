@@ -31,7 +31,8 @@ use crate::worker::WebWorker;
 /// How the connection preface of HTTP/2 starts (RFC 9113, section 3.4).
 const HTTP2_PREFACE: [u8; 4] = *b"PRI ";
 
-/// How long a client has to close its side of a connection. This is the default of `HttpServer`.
+/// How long actix-web waits for a client to close its side of a connection, as in `HttpServer`.
+/// After that, [`ClientStream`] goes on reading from a client that is still uploading.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection as the HTTP service of actix-web takes it.

@@ -9,9 +9,13 @@ use std::task::{Context, Poll, ready};
 use actix_http::Protocol;
 use actix_web::dev::Extensions;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use troop_proxy::server::lingering::Lingering;
 use troop_proxy::socket::Stream;
 
 use crate::connection::{Connection, ConnectionHandle};
+
+/// How many bytes of a rejected upload are discarded with one read.
+const DISCARDED_PER_READ: usize = 16 * 1024;
 
 /// A client's connection, without the requests that are pipelined behind one in progress.
 ///
@@ -23,6 +27,8 @@ pub struct ClientStream {
     connection: Rc<Connection>,
     /// This is `None` once actix-web has it.
     handle: Cell<Option<ConnectionHandle>>,
+    /// This is set once the sending side of an HTTP/1 connection has been shut down.
+    lingering: Option<Lingering>,
 }
 
 impl ClientStream {
@@ -32,6 +38,7 @@ impl ClientStream {
             protocol,
             connection: Rc::clone(handle.connection()),
             handle: Cell::new(Some(handle)),
+            lingering: None,
         }
     }
 
@@ -88,7 +95,22 @@ impl AsyncWrite for ClientStream {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    /// actix-web closes the socket when this is ready, so this waits for the end of an upload.
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.lingering.is_none() {
+            ready!(Pin::new(&mut this.stream).poll_shutdown(cx))?;
+            if this.protocol == Protocol::Http2 {
+                return Poll::Ready(Ok(()));
+            }
+        }
+
+        let mut discarded = [0; DISCARDED_PER_READ];
+        let mut discarded = ReadBuf::new(&mut discarded);
+        let read = Pin::new(&mut this.stream).poll_read(cx, &mut discarded);
+        let read = read.map_ok(|()| discarded.filled().len());
+        this.connection
+            .poll_linger(cx, &mut this.lingering, read)
+            .map(Ok)
     }
 }

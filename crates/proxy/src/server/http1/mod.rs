@@ -25,6 +25,7 @@ use crate::buffers::{self, MAX_COPIED, READ_BUFFER};
 use crate::future::{boxed_in_place, out_of_line};
 use crate::handler::{ClientConnection, ExchangeEnd, RejectedRequest, RequestHandler};
 use crate::server::counters::{ConnectionPhase, TurnedAway};
+use crate::server::lingering::Lingering;
 use crate::server::worker::{ConnectionMonitor, Direction, WorkerState};
 use crate::server::{Worker, http2};
 use crate::socket::Stream;
@@ -36,8 +37,6 @@ use response_head::{ResponseContext, ResponseFraming};
 const HIGH_WATER: usize = 64 * 1024;
 /// Maximum number of empty lines before a request line (RFC 9112, section 2.2).
 const MAX_EMPTY_LINES: u8 = 4;
-/// How many lingering timeouts a client gets in all to finish an upload that was rejected.
-const LINGERING_ROUNDS: u32 = 6;
 
 /// The result of reading headers.
 enum ReadResult {
@@ -514,47 +513,23 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             }
         })
         .await;
-        let is_finished = {
+
+        let mut lingering = {
             let io = self.io.borrow();
-            io.monitor.moved(Direction::Read);
             // may be closed if other clients need the connection
             io.monitor.enter(ConnectionPhase::Waiting);
             if self.is_turned_away {
                 // The rest of its upload is only read for as long as nobody waits for room.
                 io.monitor.offer_room();
             }
-            !self.may_send_more && io.is_read() && io.input.is_empty()
+            let expects_more = self.may_send_more || !io.is_read() || !io.input.is_empty();
+            Lingering::start(&io.monitor, expects_more)
         };
-
-        // Many clients only read the response once they have sent their whole body.
-        let mut first_discarded = None;
         poll_fn(|cx| {
             let io = &mut *self.io.borrow_mut();
             io.input.clear();
-            match io.poll_fill(cx) {
-                Poll::Ready(Ok(1..)) => {
-                    let since = first_discarded.get_or_insert_with(std::time::Instant::now);
-                    if since.elapsed() > limits.lingering_timeout * LINGERING_ROUNDS {
-                        return Poll::Ready(());
-                    }
-
-                    // Other connections get their turn before the next read.
-                    io.monitor.moved(Direction::Read);
-                    cx.waker().wake_by_ref();
-                }
-                Poll::Ready(_) => return Poll::Ready(()),
-                // Nothing was received, and nothing more is expected.
-                Poll::Pending if is_finished && first_discarded.is_none() => return Poll::Ready(()),
-                Poll::Pending => {}
-            }
-
-            if io
-                .monitor
-                .is_expired(Direction::Read, limits.lingering_timeout)
-            {
-                return Poll::Ready(());
-            }
-            Poll::Pending
+            let read = io.poll_fill(cx);
+            lingering.poll(cx, &io.monitor, read)
         })
         .await;
     }
