@@ -233,8 +233,9 @@ fn health_checks_that_cannot_work_get_a_warning_in_the_response() {
 #[test]
 fn deleting_only_the_canary_between_two_routes_gets_a_warning() {
     let node = Node::start(&[]);
-    for name in ["stable", "new"] {
-        (node.admin).add("/routes", json!({"name": name, "paths": ["/a"]}));
+    for (name, created_at) in [("stable", 1000), ("new", 2000)] {
+        let route = json!({"name": name, "paths": ["/a"], "created_at": created_at});
+        node.admin.add("/routes", route);
     }
     let delete_canary = || {
         let canary = json!({"name": "canary", "instance_name": "c", "config": {"percentage": 5}});

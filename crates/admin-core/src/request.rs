@@ -170,7 +170,7 @@ impl AdminRequest {
         let mut origin = ChangeOrigin::new(source, self.client);
         origin.tool = self.write_options.tool;
         origin.respects_owners = self.context.options.respects_owners;
-        origin.refuses_open_splits = !self.query.is_on("force");
+        origin.refuses_unsafe_splits = !self.query.is_on("force");
         origin.user = self.user.as_ref().map(|user| user.name.clone());
         origin.guard = match &self.write_options.admission {
             Some(admission) => Some(Arc::clone(admission) as Arc<_>),

@@ -27,7 +27,7 @@ use schema::{ValidationContext, Violations};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use troop_catalog::{Catalog, Change, Edit, Plan, Row, RowKey, Schemas, WriteError, Written, row};
-use troop_snapshot::analysis::open_splits;
+use troop_snapshot::analysis::{ended_releases, open_splits};
 use uuid::Uuid;
 
 /// Target of log messages about changes. They are never suppressed.
@@ -95,9 +95,9 @@ pub struct ChangeOrigin {
     #[serde(skip)]
     pub respects_owners: bool,
     /// Whether the change is rejected if it sends requests of a route that needs a credential to
-    /// one that doesn't.
+    /// one that doesn't, or gives all requests to a new version by deleting its canary.
     #[serde(skip)]
-    pub refuses_open_splits: bool,
+    pub refuses_unsafe_splits: bool,
 }
 
 /// Decides whether a user may make a change. Every [`Authority`] asks it when a change is planned,
@@ -160,7 +160,7 @@ impl ChangeOrigin {
             is_default: false,
             guard: None,
             respects_owners: false,
-            refuses_open_splits: false,
+            refuses_unsafe_splits: false,
         }
     }
 
@@ -172,15 +172,8 @@ impl ChangeOrigin {
         if self.respects_owners {
             owners::check(before, &plan)?;
         }
-        if self.refuses_open_splits
-            && let Some(routes) = open_splits::find(before, &plan)
-        {
-            let [guarded, open] =
-                routes.map(|row| row.name().unwrap_or_else(|| row.id.to_string()));
-            return Err(WriteError::schema_violation(Violations::entity(format!(
-                "route '{open}' has no authentication, and would get requests of route \
-                 '{guarded}', which needs a credential; protect it first, or add ?force=1"
-            ))));
+        if self.refuses_unsafe_splits {
+            check_splits(before, &plan)?;
         }
         Ok(plan)
     }
@@ -213,6 +206,27 @@ impl ChangeOrigin {
             "configuration changed"
         );
     }
+}
+
+/// See [`ChangeOrigin::refuses_unsafe_splits`].
+fn check_splits(before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
+    let name = |row: &Arc<Row>| row.name().unwrap_or_else(|| row.id.to_string());
+    let reason = if let Some(routes) = open_splits::find(before, plan) {
+        let [guarded, open] = routes.map(name);
+        format!(
+            "route '{open}' has no authentication, and would get requests of route '{guarded}', \
+             which needs a credential; protect it first, or add ?force=1"
+        )
+    } else if let Some(routes) = ended_releases::find(before, plan) {
+        let [new, stable] = routes.map(name);
+        format!(
+            "without its canary, route '{new}' could get all requests of route '{stable}'; delete \
+             one of the routes first, disable the plugin instead, or add ?force=1"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(WriteError::schema_violation(Violations::entity(reason)))
 }
 
 /// How many nodes of a cluster must apply a change before the client gets a response, and how long

@@ -3,6 +3,7 @@
 pub mod access_change;
 pub mod access_model;
 pub mod effective;
+pub mod ended_releases;
 pub mod explain;
 pub mod open_splits;
 mod plugin_routes;
