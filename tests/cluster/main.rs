@@ -8,6 +8,7 @@
 mod authority;
 mod autoscaling;
 mod behavior;
+mod canaries;
 mod changes;
 mod chaos;
 mod closed;

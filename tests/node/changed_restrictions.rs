@@ -44,6 +44,10 @@ fn only_the_plugins_that_may_need_a_step_are_named() {
         let config = json!({"issuer": "http://127.0.0.1:1", "auth_methods": ["bearer"]});
         with_options("openid-connect", config, more)
     };
+    let canary = |group: &str| {
+        let config = json!({"upstream_port": 81, "hash": "allow", "groups": [group]});
+        plugin("canary", config)
+    };
     let mcp = |mode: &str, reads: Value, acl: Value| {
         let session = json!({"client": {"secrets": ["a secret for the sessions"]}});
         let server = json!({"tag": "all", "session": session, "read_unlisted_resources": reads});
@@ -95,6 +99,11 @@ fn only_the_plugins_that_may_need_a_step_are_named() {
             "cors-filter-first",
             json!([{"name": "cors"}, {"name": "cors-filter"}]),
             json!([{"name": "cors-filter"}]),
+        ),
+        (
+            "canary-consumer-groups",
+            canary("banned"),
+            canary("testers"),
         ),
         ("cors-credentials", cors("*"), cors("https://a.test")),
         (

@@ -18,6 +18,7 @@ pub mod request_json;
 pub mod request_variables;
 pub mod seal;
 pub mod stored_session;
+pub mod stored_value;
 pub mod tracing;
 pub mod transform;
 pub mod undeclared_json;

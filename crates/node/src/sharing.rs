@@ -1,5 +1,5 @@
 //! Connects what followers and members share besides the configuration: limits, commands, queries,
-//! the addresses of pods and the list of followers.
+//! rollbacks, the addresses of pods and the list of followers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -9,7 +9,7 @@ use troop_actors::upstreams::Upstreams;
 use troop_admin_core::all_nodes::QueryEntry;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::followers::exchange::{self, MemberExchange};
-use troop_admin_core::followers::{directory, is_proxy, queries, quotas};
+use troop_admin_core::followers::{directory, is_proxy, queries, quotas, releases};
 use troop_admin_core::peers::database::log_earlier_commands;
 use troop_authority::replication::command_log::{CommandLog, CommandReader};
 use troop_followers::MemberLink;
@@ -72,6 +72,7 @@ pub async fn start(
     if let Some(followers) = context.running.followers() {
         restore_commands(context, postgres).await;
         exchange::serve(context, followers);
+        actix_rt::spawn(releases::exchange_regularly(Arc::downgrade(context)));
         let member = services.shared.get(MemberContext::default);
         let _ = member.0.set(Arc::downgrade(context));
         if let Some(quota) = services.quota.get() {

@@ -54,8 +54,8 @@
 //! - **To finish it**, delete the stable route first, and then the plugin. Don't leave it disabled:
 //!   the next route with the same conditions would get all requests.
 //!
-//! If you delete only the plugin, the older route gets all requests, which can be the new version.
-//! The response's `X-Troop-Warning` and `troop config lint` then tell you to delete a route.
+//! Without the plugin, the older route would get all requests. So you can only delete the plugin
+//! alone if its route is the newer one, or with `?force=1`.
 //!
 //! # Who gets the new version
 //! The same client always gets the same version, until the share has grown enough to include it.
@@ -67,8 +67,10 @@
 //! | `ip` | The IP address |
 //! | `header` | The value of `hash_header` |
 //! | `none` | Chance, for each request |
-//! | `allow` | The consumer's ACL groups: only consumers in one of `groups` get the new version |
-//! | `deny` | The consumer's ACL groups: only consumers in one of `groups` get the old version |
+//! | `allow` | The consumer's groups: only consumers in one of `groups` get the new version |
+//! | `deny` | The consumer's groups: only consumers in one of `groups` get the old version |
+//!
+//! `groups` can name ACL groups and consumer groups.
 //!
 //! Without the header, the consumer is used. Without a consumer, or with the `anonymous` one of an
 //! authentication plugin, the IP address is used. With two services, the version is selected before
@@ -103,19 +105,23 @@
 //! healthy version. But if the new version responds to nobody for a whole `rollback_window`, it
 //! hangs, and the requests that have waited for at least a second count as failed.
 //!
-//! After a rollback, clients can't choose the new version either. To continue the release, change
-//! the plugin's configuration or send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
+//! Each node counts its own requests, and the first that reaches the limit rolls the release back
+//! on all members, followers and nodes of the same database. The rollback is stored, so it lasts
+//! through restarts, and applies to nodes that start later. Nodes with `database = off` only share
+//! it with their followers.
 //!
-//! `GET /canaries` lists the releases that can be rolled back and their numbers, and
+//! After a rollback, clients can't choose the new version either. To continue the release, change
+//! the plugin's configuration, disable and enable the plugin, or send
+//! `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
+//!
+//! `GET /canaries` lists the releases that can be rolled back, with this node's numbers.
 //! `troop_canary_rolled_back` in the [metrics](../reference/metrics.md) is 1 after a rollback,
-//! which is also an [alert](../reference/alerts.md). Each node decides alone, and keeps its
-//! decision in its data directory, so it lasts through restarts and upgrades. A new node hasn't
-//! seen the failures, and continues the release until it does. To end it on all nodes, disable the
-//! plugin. When you enable it again, the release continues.
+//! which is also an [alert](../reference/alerts.md).
 //!
 //! # Scope
 //! Global, service or route.
 
+mod decisions;
 pub(crate) mod rollback;
 
 use std::sync::{Arc, OnceLock};
@@ -129,7 +135,7 @@ use serde_json::{Map, Value};
 use troop_http::path::escape;
 use troop_kit::auth::acl_group::AclGroup;
 use troop_kit::limits::{self, Identifier};
-use troop_model::PluginRow;
+use troop_model::{ConsumerGroup, PluginRow};
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
@@ -189,7 +195,7 @@ pub struct Config {
     /// Sends no requests to the new version while its upstream has no healthy target.
     #[field(default = false)]
     upstream_fallback: bool,
-    /// Groups for `hash: allow` and `hash: deny`, as in the `acl` plugin.
+    /// ACL groups or consumer groups, for `hash: allow` and `hash: deny`.
     #[field(comma_separated)]
     groups: Option<Vec<String>>,
     /// Header with which clients choose the version: `always` for the new one, or `never`.
@@ -248,8 +254,10 @@ impl Plugin for Canary {
         rollback::rolled_back_canaries(services)
     }
 
-    fn receive(services: &Services, plugin: Option<&str>) {
-        rollback::resume(services, plugin);
+    fn receive(services: &Services, message: Option<&str>) {
+        if let Some(message) = message {
+            decisions::receive(services, message);
+        }
     }
 
     fn checks() -> Vec<Check> {
@@ -390,10 +398,11 @@ impl Canary {
 
     /// Whether a request is for the new version.
     fn selects(&self, x: &Exchange) -> bool {
-        if let Some(release) = &self.release
-            && release.is_rolled_back(x.timing.started_at)
-        {
-            return false;
+        if let Some(release) = &self.release {
+            release.learn_from(&*x.configuration);
+            if release.is_rolled_back() {
+                return false;
+            }
         }
         if let Some(choice) = self.choice(x) {
             return choice;
@@ -451,11 +460,17 @@ impl Canary {
     }
 
     fn is_in_group(&self, x: &Exchange) -> bool {
-        let groups = match (&x.authenticated.consumer, &x.authenticated.external_groups) {
+        let client = &x.authenticated;
+        let mut groups = match (&client.consumer, &client.external_groups) {
             (Some(consumer), _) => AclGroup::names(&*x.configuration, consumer.id),
-            (None, Some(groups)) => groups.clone(),
-            (None, None) => return false,
+            (None, groups) => groups.clone().unwrap_or_default(),
         };
+
+        let memberships = client.groups.iter();
+        let consumer_groups =
+            memberships.filter_map(|id| x.configuration.get::<ConsumerGroup>(*id));
+        groups.extend(consumer_groups.map(|group| group.name.to_string()));
+
         let mut wanted = self.config.groups.iter().flatten();
         wanted.any(|group| groups.contains(group))
     }
@@ -657,7 +672,8 @@ mod tests {
         changed["percentage"] = 99.into();
         let changed: Canary = plugin_with(changed, &env);
         assert_eq!(sent_to(&changed, exchange("GET", "/", &always)), new);
-        Canary::receive(&env.services, Some(&env.id.to_string()));
+        let resumption = decisions::resumption(&env.services, env.id);
+        Canary::receive(&env.services, Some(&resumption));
         assert_eq!(sent_to(&plugin, exchange("GET", "/", &[])), new);
     }
 
@@ -671,10 +687,10 @@ mod tests {
         for second in [0, 1, 2, 11, 12] {
             release.count(true, Moment(1_000_000 + second * 1000));
         }
-        assert!(!release.is_rolled_back(SystemTime::now()));
+        assert!(!release.is_rolled_back());
         release.count(true, Moment(1_012_500));
         release.count(true, Moment(1_012_600));
-        assert!(release.is_rolled_back(SystemTime::now()));
+        assert!(release.is_rolled_back());
     }
 
     #[test]
@@ -695,7 +711,7 @@ mod tests {
                     respond(&plugin, &[], 200);
                 }
             }
-            assert_eq!(release.is_rolled_back(SystemTime::now()), is_rolled_back);
+            assert_eq!(release.is_rolled_back(), is_rolled_back);
         }
     }
 

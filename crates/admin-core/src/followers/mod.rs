@@ -9,6 +9,7 @@ pub mod proposals;
 pub mod queries;
 pub mod quotas;
 pub(crate) mod relay;
+pub mod releases;
 pub mod wait;
 
 use std::collections::BTreeMap;

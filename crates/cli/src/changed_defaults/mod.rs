@@ -5,6 +5,7 @@
 //! as warnings.
 
 mod admin_api;
+mod canaries;
 mod credentials;
 mod health_checks;
 mod log_servers;
@@ -74,6 +75,7 @@ pub fn find(settings: &Settings, snapshot: &Snapshot) -> Vec<Notice> {
         credentials::DEFAULTS,
         tls::DEFAULTS,
         restrictions::DEFAULTS,
+        canaries::DEFAULTS,
         requests::DEFAULTS,
         log_servers::DEFAULTS,
         sharing::DEFAULTS,

@@ -60,9 +60,9 @@ impl Audience {
 
     /// A read-only follower gets neither the Admin API's users, nor the working data of plugins
     /// that have to write, such as authorization codes and the account of `acme`. It does need the
-    /// sessions, as these also record which logins have ended, and the responses to the challenges
-    /// of an ACME server, which may reach any node. It also needs the roles and their teams' tags,
-    /// which say where a consumer's credentials work.
+    /// sessions, as these also record which logins have ended, the rollbacks of canaries, and the
+    /// responses to the challenges of an ACME server, which may reach any node. It also needs the
+    /// roles and their teams' tags, which say where a consumer's credentials work.
     pub fn gets(self, row: &Row) -> bool {
         let entity = row.schema;
         if self == Self::Everything {
@@ -79,7 +79,7 @@ impl Audience {
             "acme_storage" => {
                 let fields = row.object();
                 let key = fields.get("key").and_then(|key| key.as_str());
-                key.is_some_and(|key| key.starts_with("challenge:"))
+                key.is_some_and(|key| key.starts_with("challenge:") || key.starts_with("canary:"))
             }
             _ => entity.exported && !is_access_control(entity),
         }

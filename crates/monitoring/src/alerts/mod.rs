@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Sender;
 use troop_admin_core::all_nodes::{self, NodeQuery};
 use troop_admin_core::context::AdminContext;
+use troop_admin_core::followers::releases::RollbackQuery;
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_catalog::row;
 use troop_runtime::services::Services;
@@ -54,6 +55,7 @@ const PUBLIC_KINDS: [&str; 6] = [
 ];
 
 pub fn endpoints(table: &mut EndpointTable) {
+    table.answer::<RollbackQuery>();
     table.answer::<AlertQuery>();
     collect::queries(table);
     table

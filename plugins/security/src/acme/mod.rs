@@ -98,6 +98,7 @@ use std::sync::Arc;
 use rustls::sign::CertifiedKey;
 use schema::{Check, EntitySchema, EntityType, Value, Violations};
 use troop_http::host;
+use troop_kit::stored_value::StoredValue;
 use troop_model::PluginRow;
 use troop_plugin::enterprise::{CLOUD_AUTHENTICATION, EnterpriseOptions};
 use troop_plugin::lint::Mistake;
@@ -110,7 +111,6 @@ use troop_plugin::{
 use certificates::{AcmeCertificates, is_configured};
 use config::{AcmeSettings, Config};
 use server::challenge_key;
-use storage::AcmeEntry;
 
 /// Below this path, the ACME server asks for challenges.
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
@@ -138,7 +138,7 @@ impl Plugin for Acme {
         consumer: false,
         consumer_group: false,
     };
-    const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[AcmeEntry::entity];
+    const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[StoredValue::entity];
     const ENTERPRISE: EnterpriseOptions = EnterpriseOptions {
         defaults: &[(
             "config.storage_config.redis.cloud_authentication",

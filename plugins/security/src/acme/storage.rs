@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use ::redis::Value as RedisValue;
 use futures_util::future::select;
 use parking_lot::Mutex;
-use schema::types::Id;
-use schema::{Entity, EntityType, Object};
-use serde::Deserialize;
+use schema::{EntityType, Object};
+use troop_kit::stored_value::StoredValue;
 use troop_runtime::services::Services;
 use troop_runtime::services::entities::EntityChange;
 use troop_runtime::services::redis::RedisClient;
@@ -26,20 +25,6 @@ const CLAIM: &str = "return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV
 /// Deletes a key if it has this value.
 const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then \
     return redis.call('DEL', KEYS[1]) end return 0";
-
-/// An entry of the plugin's storage, such as the account with its private key.
-#[derive(Clone, Debug, Deserialize, Entity)]
-#[entity(name = "acme_storage", cache_key = &["key"], ttl, no_admin_api, not_exported)]
-pub struct AcmeEntry {
-    #[field(auto)]
-    pub id: Id,
-    #[field(optional, auto, unique)]
-    pub key: String,
-    #[field(optional, auto)]
-    pub value: String,
-    #[field(auto, timestamp)]
-    pub created_at: i64,
-}
 
 pub enum AcmeStorage {
     /// Entities, which the nodes of a cluster share.
@@ -170,7 +155,7 @@ impl AcmeStorage {
 pub struct StoredEntries(pub Arc<Services>);
 
 impl StoredEntries {
-    fn get(&self, key: &str) -> Option<Arc<AcmeEntry>> {
+    fn get(&self, key: &str) -> Option<Arc<StoredValue>> {
         self.0.configuration.load()?.find("key", key)
     }
 
@@ -180,7 +165,7 @@ impl StoredEntries {
         if ttl < FOREVER {
             fields.insert("ttl".to_owned(), ttl.as_secs().max(1).into());
         }
-        let entity = AcmeEntry::entity();
+        let entity = StoredValue::entity();
         let change = match self.get(key) {
             Some(entry) => EntityChange::Update {
                 entity,
@@ -200,7 +185,7 @@ impl StoredEntries {
             return Ok(());
         };
         self.change(EntityChange::Delete {
-            entity: AcmeEntry::entity(),
+            entity: StoredValue::entity(),
             id: entry.id,
         })
         .await

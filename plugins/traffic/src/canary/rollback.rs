@@ -1,26 +1,25 @@
 //! Sends all requests to the old version if too many of the new version fail.
 //!
-//! Each node counts the requests of the new version in a sliding window, and decides by itself.
+//! Each node counts the requests of the new version in a sliding window, and can decide for all
+//! nodes. The module `decisions` passes that on.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
-use troop_plugin::Services;
 use troop_plugin::endpoint::{EndpointRequest, EndpointResponse, EndpointResult};
+use troop_plugin::{ConfigView, Services};
 use troop_runtime::metrics::family::gauge;
 use troop_runtime::services::counters::Moment;
-use troop_runtime::services::handover::{Handover, Transferable};
+use troop_runtime::services::handover::Handover;
+use troop_runtime::services::releases::{ReleaseDecision, ReleaseState, Releases};
 use uuid::Uuid;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::Config;
+use super::{Config, decisions};
 use crate::kit::failure_window::{FailureWindow, PARTS};
 
 /// Longer windows are reduced to this.
@@ -37,9 +36,9 @@ pub struct CanaryRelease {
     config: Config,
     results: Mutex<ResultWindow>,
     abandoned: Mutex<Option<Abandoned>>,
-    /// From when on all requests are for the old version, in milliseconds since the Unix epoch.
-    rolled_back_at: AtomicU64,
-    handover: Arc<Handover>,
+    state: Arc<ReleaseState>,
+    /// Where the decision of all nodes is stored.
+    storage_key: String,
 }
 
 /// The requests whose clients have stopped waiting since the new version last responded.
@@ -54,19 +53,24 @@ struct ResultWindow {
     parts: FailureWindow,
     /// When the current part has started.
     started: Moment,
+    /// The decision since which the requests were counted.
+    decision: ReleaseDecision,
 }
 
 impl ResultWindow {
-    fn new(started: Moment) -> Self {
-        let parts = FailureWindow::default();
-        Self { parts, started }
+    fn new(started: Moment, decision: ReleaseDecision) -> Self {
+        Self {
+            parts: FailureWindow::default(),
+            started,
+            decision,
+        }
     }
 
     fn move_to(&mut self, now: Moment, part: u64) {
         let passed = now.0.saturating_sub(self.started.0) / part;
         let was_set_back = self.started.0 > now.0.saturating_add(part);
         if passed >= PARTS as u64 || was_set_back {
-            *self = Self::new(now);
+            *self = Self::new(now, self.decision);
             return;
         }
         for _ in 0..passed {
@@ -79,28 +83,43 @@ impl ResultWindow {
 impl CanaryRelease {
     /// The release of a plugin. After a rollback, it continues when its configuration changes.
     pub fn new(services: &Services, plugin: Uuid, config: &Config) -> Arc<Self> {
+        // The former configuration is still in effect, and this may be the last chance to see it.
+        let states = Releases::of(services);
+        for state in states.all() {
+            if state.id.plugin == plugin {
+                decisions::follow_configuration(services, &state);
+            }
+        }
+
         let releases = CanaryReleases::of(services);
-        let known = releases.all().into_iter();
-        let mut known = known.filter(|known| known.plugin == plugin && known.config == *config);
-        if let Some(known) = known.next() {
+        let mut known = releases.all().into_iter();
+        if let Some(known) = known.find(|known| known.plugin == plugin && known.config == *config) {
             return known;
         }
+
+        let id = decisions::release_id(plugin, config);
         let release = Arc::new(Self {
             plugin,
             config: config.clone(),
-            results: Mutex::new(ResultWindow::new(Moment(0))),
+            results: Mutex::new(ResultWindow::new(Moment(0), ReleaseDecision::default())),
             abandoned: Mutex::default(),
-            rolled_back_at: AtomicU64::new(u64::MAX),
-            handover: Handover::of(services),
+            state: states.state(id),
+            storage_key: decisions::storage_key(id),
         });
         releases.add(&release);
-        releases.inherit_rollback(&release);
         release
     }
 
-    /// Whether a request that has started at this time is for the old version.
-    pub fn is_rolled_back(&self, started: SystemTime) -> bool {
-        Moment::from(started).0 >= self.rolled_back_at.load(Ordering::Relaxed)
+    /// Takes the decision that is stored with a configuration, if it is the latest.
+    pub fn learn_from(&self, configuration: &(dyn ConfigView + 'static)) {
+        if let Some(decision) = decisions::stored(configuration, &self.storage_key) {
+            self.state.merge(decision);
+        }
+    }
+
+    /// Whether all requests are for the old version.
+    pub fn is_rolled_back(&self) -> bool {
+        self.state.decision().is_rollback()
     }
 
     fn window(&self) -> Duration {
@@ -112,6 +131,14 @@ impl CanaryRelease {
     fn results_at(&self, now: Moment) -> MutexGuard<'_, ResultWindow> {
         let part = (self.window().as_millis() as u64 / PARTS as u64).max(1);
         let mut results = self.results.lock();
+
+        // Failures from before a release was resumed don't count against it.
+        let decision = self.state.decision();
+        if results.decision != decision {
+            *results = ResultWindow::new(now, decision);
+            self.abandoned.lock().take();
+        }
+
         results.move_to(now, part);
         results
     }
@@ -129,6 +156,9 @@ impl CanaryRelease {
         if waited < MIN_WAIT {
             return;
         }
+
+        // This forgets the clients that left before the latest decision.
+        drop(self.results_at(now));
 
         let mut abandoned = self.abandoned.lock();
         let first = Abandoned {
@@ -156,118 +186,29 @@ impl CanaryRelease {
         let mut results = self.results_at(now);
         results.parts.add(count, count * u64::from(has_failed));
         let (requests, failures) = results.parts.totals();
+        let decision = results.decision;
         drop(results);
+
         let limit = self.config.rollback_error_percentage.unwrap_or(100.0) / 100.0;
         let is_failing = has_failed
             && requests >= self.config.rollback_minimum_requests
             && failures as f64 >= limit * requests as f64;
-        if !is_failing {
+        if !is_failing || decision.is_rollback() {
             return;
         }
-        let (never, order) = (u64::MAX, Ordering::Relaxed);
-        let changed = self
-            .rolled_back_at
-            .compare_exchange(never, now.0, order, order);
-        if changed.is_ok() {
-            tracing::warn!(plugin = %self.plugin, requests, failures, "canary rolled back: too \
-                many requests of the new version failed");
-            self.handover.changed();
+
+        *self.state.cause.lock() = (requests, failures);
+        if self.state.merge(decision.then_roll_back(now)) {
+            tracing::info!(plugin = %self.plugin, requests, failures, "this node has decided to \
+                roll a canary back");
         }
     }
-
-    fn resume(&self) {
-        *self.results.lock() = ResultWindow::new(Moment(0));
-        self.abandoned.lock().take();
-        if self.rolled_back_at.swap(u64::MAX, Ordering::Relaxed) != u64::MAX {
-            tracing::info!(plugin = %self.plugin, "canary continues");
-            self.handover.changed();
-        }
-    }
-}
-
-impl Drop for CanaryRelease {
-    /// A rollback ends with its configuration, so the next start must not find it.
-    fn drop(&mut self) {
-        self.handover.changed();
-    }
-}
-
-/// A release that was rolled back, for the node's next process.
-#[derive(Clone, Deserialize, Serialize)]
-struct SavedRollback {
-    plugin: Uuid,
-    /// See [`fingerprint`].
-    config: u64,
-    /// The numbers of requests and failures that led to the rollback.
-    results: (u64, u64),
-}
-
-impl Transferable for CanaryReleases {
-    const NAME: &'static str = "canary rollbacks";
-    const SURVIVES_RESTART: bool = true;
-    type Saved = Vec<SavedRollback>;
-
-    fn save(&self) -> Self::Saved {
-        let inherited = self.inherited.lock().clone();
-        let releases = self.all().into_iter();
-        releases
-            .filter(|release| release.rolled_back_at.load(Ordering::Relaxed) != u64::MAX)
-            .map(|release| SavedRollback {
-                plugin: release.plugin,
-                config: fingerprint(&release.config),
-                results: release.results.lock().parts.totals(),
-            })
-            .chain(inherited)
-            .collect()
-    }
-
-    fn restore(self: Arc<Self>, saved: Self::Saved) {
-        *self.inherited.lock() = saved;
-        for release in self.all() {
-            self.inherit_rollback(&release);
-        }
-    }
-}
-
-/// Identifies a configuration in all versions. A new option may only be included when it is set.
-fn fingerprint(config: &Config) -> u64 {
-    let Config {
-        start,
-        hash,
-        hash_header,
-        duration,
-        steps,
-        percentage,
-        upstream_host,
-        upstream_port,
-        upstream_uri,
-        upstream_fallback,
-        groups,
-        canary_by_header_name,
-        rollback_error_percentage,
-        rollback_minimum_requests,
-        rollback_window,
-    } = config;
-
-    let host = upstream_host.as_deref();
-    let headers = [hash_header, canary_by_header_name].map(|name| name.as_deref());
-    let options = json!([
-        [start, duration, steps, percentage],
-        [hash, headers, groups],
-        [host, upstream_port, upstream_uri, upstream_fallback],
-        [rollback_error_percentage, rollback_minimum_requests],
-        rollback_window,
-    ]);
-    xxh3_64(options.to_string().as_bytes())
 }
 
 /// The releases on this node that can be rolled back.
 #[derive(Default)]
 struct CanaryReleases {
     releases: Mutex<Vec<Weak<CanaryRelease>>>,
-    /// The previous process's rollbacks of plugins that don't exist yet. A member of a cluster and
-    /// a follower only get their configuration after they have started.
-    inherited: Mutex<Vec<SavedRollback>>,
 }
 
 impl CanaryReleases {
@@ -286,42 +227,20 @@ impl CanaryReleases {
         releases.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Rolls a release back if the previous process had done so, with the same configuration.
-    fn inherit_rollback(&self, release: &CanaryRelease) {
-        let mut inherited = self.inherited.lock();
-        let of_plugin = inherited.extract_if(.., |rollback| rollback.plugin == release.plugin);
-
-        for rollback in of_plugin.filter(|saved| saved.config == fingerprint(&release.config)) {
-            let (requests, failures) = rollback.results;
-            release.results.lock().parts.add(requests, failures);
-            release.rolled_back_at.store(0, Ordering::Relaxed);
-            tracing::warn!(plugin = %release.plugin, "canary stays rolled back");
-        }
-    }
-
     /// Whether each plugin is rolled back. Its previous configuration can still be in use, so the
     /// latest release counts.
     fn states(&self) -> BTreeMap<Uuid, bool> {
-        let (now, releases) = (SystemTime::now(), self.all().into_iter());
-        let states = releases.map(|release| (release.plugin, release.is_rolled_back(now)));
+        let releases = self.all().into_iter();
+        let states = releases.map(|release| (release.plugin, release.is_rolled_back()));
         states.collect()
     }
 }
 
-/// IDs of the plugins whose release this node has rolled back.
+/// IDs of the plugins whose release is rolled back.
 pub fn rolled_back_canaries(services: &Services) -> Vec<Uuid> {
     let mut states = CanaryReleases::of(services).states();
     states.retain(|_, is_rolled_back| *is_rolled_back);
     states.into_keys().collect()
-}
-
-/// Continues the release of the plugin with this ID, or all releases.
-pub fn resume(services: &Services, plugin: Option<&str>) {
-    for release in CanaryReleases::of(services).all() {
-        if plugin.is_none_or(|plugin| release.plugin.to_string() == plugin) {
-            release.resume();
-        }
-    }
 }
 
 /// `GET /canaries`
@@ -329,14 +248,18 @@ pub async fn list(request: EndpointRequest) -> EndpointResult {
     let now = SystemTime::now();
     let mut data = Vec::new();
     for release in CanaryReleases::of(&request.services).all() {
-        let (requests, failures) = match release.is_rolled_back(now) {
-            // what led to the rollback
-            true => release.results.lock().parts.totals(),
-            false => release.results_at(now.into()).parts.totals(),
+        if let Some(configuration) = request.services.configuration.load() {
+            release.learn_from(&*configuration);
+        }
+
+        let (requests, failures) = if release.is_rolled_back() {
+            *release.state.cause.lock()
+        } else {
+            release.results_at(now.into()).parts.totals()
         };
         data.push(json!({
             "plugin": {"id": release.plugin},
-            "rolled_back": release.is_rolled_back(now),
+            "rolled_back": release.is_rolled_back(),
             "requests": requests,
             "failures": failures,
         }));
@@ -347,18 +270,33 @@ pub async fn list(request: EndpointRequest) -> EndpointResult {
 /// `DELETE /canaries/{plugin_id}/rollback`
 pub async fn delete(request: EndpointRequest) -> EndpointResult {
     let id = Uuid::try_parse(request.param("plugin_id")).ok();
-    let releases = CanaryReleases::of(&request.services).all();
-    let release = releases.iter().find(|release| Some(release.plugin) == id);
-    let release = release.ok_or_else(EndpointResponse::not_found)?;
-    request.send(Some(&release.plugin.to_string())).await?;
+    let services = &request.services;
+    let mut releases = CanaryReleases::of(services).all();
+    releases.retain(|release| Some(release.plugin) == id);
+    let latest = releases.last().ok_or_else(EndpointResponse::not_found)?;
+
+    let message = decisions::resumption(services, latest.plugin);
+    decisions::receive(services, &message);
+
+    // If another node stores it first, this write fails. Otherwise, the background task repeats it.
+    if let Err(error) = decisions::store(services, &latest.state).await {
+        tracing::debug!(%error, "cannot store that a canary continues");
+    }
+    request.send(Some(&message)).await?;
     Ok(EndpointResponse::empty(204))
 }
 
-/// Restores the rollbacks of the node's previous process, and adds a metric about releases.
-pub fn start(services: &Services) {
-    let releases = CanaryReleases::of(services);
-    Handover::of(services).register(Arc::clone(&releases));
-    services.metrics.register(Box::new(CanaryMetrics(releases)));
+/// Restores the rollbacks of the node's previous process, starts to share decisions, and adds a
+/// metric about releases.
+pub fn start(services: &Arc<Services>) {
+    Handover::of(services).register(Releases::of(services));
+
+    let shared = Arc::clone(services);
+    let task = move || decisions::maintain(Arc::clone(&shared));
+    services.tasks.start("canary", task);
+
+    let metrics = CanaryMetrics(CanaryReleases::of(services));
+    services.metrics.register(Box::new(metrics));
 }
 
 struct CanaryMetrics(Arc<CanaryReleases>);

@@ -20,12 +20,11 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
         let row = round.catalog.get("plugins", &id)?;
         let mut alert = round.open(AlertRule::Canary, AlertEntity::of(row));
         alert.message = format!("{} was rolled back", label(row, &round.catalog));
-        alert.detail = Some(format!(
-            "too many requests of the new version failed on {}; to continue the release, change \
-             the plugin's configuration; to end it, disable the plugin, or a restart will \
-             resume it",
-            super::followers::listed(&nodes)
-        ));
+        alert.detail = Some(
+            "too many requests of the new version failed, so the old one gets all requests; to \
+             continue the release, change the plugin's configuration; to end it, disable the plugin"
+                .to_owned(),
+        );
         alert.extent.show("nodes", nodes);
         Some(alert)
     });
