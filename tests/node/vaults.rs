@@ -54,6 +54,38 @@ fn last(upstream: &Upstream) -> Option<String> {
 }
 
 #[test]
+fn a_start_asks_again_for_secrets_that_got_429() {
+    let rejections_left = Arc::new(Mutex::new(0_u32));
+    let left = Arc::clone(&rejections_left);
+    let vault = Upstream::respond(move |request| {
+        let mut left = left.lock().expect("no panic");
+        let status = if *left > 0 { 429 } else { 200 };
+        *left = left.saturating_sub(1);
+        let name = request.path.rsplit('/').next().unwrap_or_default();
+        let secret = json!({"data": {"header": format!("X-Secret-{name}:known")}});
+        Response {
+            status,
+            ..Response::ok(secret.to_string())
+        }
+    });
+
+    let upstream = Upstream::start("");
+    let node = Node::with_route_to(&upstream, &[]);
+    let config = json!({"host": "127.0.0.1", "port": vault.address.port(), "token": "t1"});
+    let entity = json!({"name": "hcv", "prefix": "my-vault", "config": config});
+    node.admin.add("/vaults", entity);
+    let references = (0..20).map(|name| format!("{{vault://my-vault/{name}/header}}"));
+    let headers = json!({"add": {"headers": references.collect::<Vec<_>>()}});
+    node.add_plugin("request-transformer-advanced", headers);
+
+    *rejections_left.lock().expect("no panic") = 3;
+    let node = node.restart();
+    assert_eq!(node.proxy.get("/").status, 200);
+    assert_eq!(upstream.requests()[0].header("X-Secret-19"), Some("known"));
+    assert_eq!(*rejections_left.lock().expect("no panic"), 0);
+}
+
+#[test]
 #[ignore = "slow"]
 fn secrets_follow_the_vault_and_survive_its_failure() {
     let content = VaultContent::new(Mutex::new(json!({"header": "X-Secret:one"})));

@@ -13,6 +13,7 @@ pub mod resolver;
 pub mod upstream;
 pub mod upstream_limits;
 pub mod upstreams;
+mod vault_pace;
 pub mod vaults;
 
 #[cfg(test)]

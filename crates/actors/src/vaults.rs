@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use troop_authority::{Authority, ChangeOrigin, WriteConcern, WriteReceipt};
 use troop_catalog::secret::{RemoteSecret, RemoteSecrets};
@@ -24,24 +24,23 @@ pub use troop_runtime::services::failing_secrets::{FailingSecret, FailingSecrets
 use troop_vaults::{SecretSource, VaultFailure};
 
 use super::catalog::CatalogHandle;
+use super::vault_pace::VaultPace;
 
 /// How long a change or the start waits for secrets that the node doesn't know yet.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for getting a secret, with a login.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failure, unless `neg_ttl` is longer.
+/// Pause after a failure other than a 429, unless `neg_ttl` is longer.
 const PAUSE: Duration = Duration::from_secs(5);
 /// How often to look for secrets that are due for a refresh.
 const TICK: Duration = Duration::from_secs(1);
 /// Secrets are forgotten when nothing has referred to them for this long.
 const UNUSED_FOR: Duration = Duration::from_secs(300);
-/// Maximum number of requests to a vault at the same time.
-const PARALLEL: usize = 8;
 
-/// A vault, and permits for requests to it.
+/// A vault, and when it may get requests.
 struct RemoteVault {
     source: Box<dyn SecretSource>,
-    permits: Semaphore,
+    pace: VaultPace,
 }
 
 /// The secrets that this node knows.
@@ -197,15 +196,32 @@ impl SecretCache {
     }
 
     async fn fetch_in_time(&self, secret: &RemoteSecret) -> Result<String, VaultFailure> {
-        let fetched = timeout(TIMEOUT, self.fetch(secret)).await;
-        fetched.unwrap_or_else(|_| Err("the vault does not respond in time".into()))
+        let vault = self.vault(secret)?;
+        let fetched = timeout(TIMEOUT, self.fetch(&vault, secret)).await;
+        fetched.unwrap_or_else(|_| match vault.pace.recent_pause() {
+            Some((_, throttling)) => Err(throttling),
+            None => Err("the vault does not respond in time".into()),
+        })
     }
 
-    async fn fetch(&self, secret: &RemoteSecret) -> Result<String, VaultFailure> {
-        let vault = self.vault(secret)?;
-        let _permit = vault.permits.acquire().await;
+    /// Repeats the request for as long as the vault responds with 429.
+    async fn fetch(
+        &self,
+        vault: &RemoteVault,
+        secret: &RemoteSecret,
+    ) -> Result<String, VaultFailure> {
+        let is_missing = !matches!(self.known.load().get(secret), Some(Ok(_)));
+        let _missing = is_missing.then(|| vault.pace.count_missing());
+
         let version = secret.version.as_deref();
-        let value = vault.source.get(&secret.resource, version).await?;
+        let value = loop {
+            let _permit = vault.pace.turn(is_missing).await;
+            match vault.source.get(&secret.resource, version).await {
+                Err(failure) if failure.is_throttling() => vault.pace.slow_down(failure),
+                result => break result?,
+            }
+        };
+
         // like an empty environment variable
         if value.is_empty() {
             return Err("the secret is empty".into());
@@ -222,7 +238,7 @@ impl SecretCache {
         let source = troop_vaults::client(secret, http)?;
         let vault = Arc::new(RemoteVault {
             source,
-            permits: Semaphore::new(PARALLEL),
+            pace: VaultPace::new(),
         });
         let mut vaults = self.vaults.lock();
         Ok(Arc::clone(vaults.entry(key).or_insert(vault)))
@@ -243,7 +259,11 @@ impl SecretCache {
             }
             Err(failure) => {
                 let (vault, resource) = (secret.kind.name(), &*secret.resource);
-                entry.next = Some(now + PAUSE.max(Duration::from_secs(lifetimes.neg_ttl)));
+                entry.next = Some(if failure.is_throttling() {
+                    now
+                } else {
+                    now + PAUSE.max(Duration::from_secs(lifetimes.neg_ttl))
+                });
                 let limit = lifetimes.longest_use();
                 if entry.fetched.is_some_and(|fetched| now - fetched < limit) {
                     tracing::warn!(vault, resource, error = %failure, "cannot get a secret again; \

@@ -47,7 +47,16 @@ const PLAIN: &AsciiSet = &NON_ALPHANUMERIC
 pub struct VaultFailure {
     /// The status of the vault's response, if there is one.
     pub status: Option<u16>,
+    /// The pause that the response asks for, or zero.
+    pub retry_after: Duration,
     pub reason: Arc<str>,
+}
+
+impl VaultFailure {
+    /// Whether the vault only wants fewer requests.
+    pub fn is_throttling(&self) -> bool {
+        self.status == Some(429)
+    }
 }
 
 impl fmt::Display for VaultFailure {
@@ -60,6 +69,7 @@ impl From<&str> for VaultFailure {
     fn from(reason: &str) -> Self {
         Self {
             status: None,
+            retry_after: Duration::ZERO,
             reason: reason.into(),
         }
     }
@@ -125,6 +135,7 @@ pub fn successful(response: &HttpResponse) -> Result<Value, VaultFailure> {
         .collect();
     Err(VaultFailure {
         status: Some(status),
+        retry_after: response.retry_after().unwrap_or_default(),
         reason: format!("the vault responds with {status} {reason}")
             .trim_end()
             .into(),
