@@ -131,6 +131,52 @@ fn document(config: &Value) -> String {
 }
 
 #[test]
+#[ignore = "needs openssl"]
+fn a_node_without_a_database_keeps_its_account_in_a_private_file() {
+    let (server, files) = (AcmeServer::start(), Folder::create());
+    let file = files.write("kong.json", document(&server.config()));
+    let node = Node::start(&[("database", "off"), ("declarative_config", &file)]);
+    server.verify_with(&node);
+    wait_for_certificate(&node);
+
+    let node = node.restart();
+    wait_for_certificate(&node);
+    assert_eq!(server.orders(), 2);
+    assert_eq!(server.state.registrations.load(Ordering::Relaxed), 1);
+
+    let prefix = node.prefix_text();
+    let modes = shell(&format!("grep -rl key_pkcs8 {prefix} | xargs stat -c %a"));
+    assert_eq!(modes.stdout, "600\n");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn a_deleted_certificate_is_restored_without_an_order() {
+    let (server, node) = (AcmeServer::start(), Node::start(&[]));
+    server.verify_with(&node);
+    let mut config = server.config();
+    config["domains"] = json!(["a.test", "*.shops.test"]);
+    node.add_plugin("acme", config);
+
+    for (name, is_listed) in [("a.test", true), ("one.shops.test", false)] {
+        // The lock of the previous restoration may still be held.
+        wait_for("the certificate is ordered", || {
+            node.admin.post("/acme", json!({"host": name})).status == 201
+        });
+        let (issued, orders) = (certificate(&node, name), server.orders());
+        let path = format!("/certificates/{name}");
+        node.admin.delete(&path).expect(204);
+
+        if !is_listed {
+            assert_eq!(certificate(&node, name), issued);
+        }
+        wait_for("it is restored", || node.admin.is_ok(&path));
+        assert_eq!(certificate(&node, name), issued);
+        assert_eq!(server.orders(), orders);
+    }
+}
+
+#[test]
 #[ignore = "needs openssl, redis"]
 fn nodes_without_a_database_share_certificates_in_redis() {
     let (server, redis) = (AcmeServer::start(), RedisServer::start());

@@ -25,6 +25,8 @@ pub struct AcmeServerState {
     pub external: Mutex<Value>,
     name: Mutex<String>,
     orders: AtomicUsize,
+    /// The number of accounts that were created.
+    pub registrations: AtomicUsize,
     /// Whether the last order has a certificate.
     is_issued: AtomicBool,
     /// For how many of their 90 days certificates are already valid.
@@ -56,6 +58,7 @@ impl AcmeServer {
             external: Mutex::default(),
             name: Mutex::default(),
             orders: AtomicUsize::new(0),
+            registrations: AtomicUsize::new(0),
             is_issued: AtomicBool::new(false),
             age: AtomicUsize::new(0),
             has_revoked: AtomicBool::new(false),
@@ -123,6 +126,7 @@ impl AcmeServerState {
             }
             "/nonce" => return Response::ok(""),
             "/account" => {
+                self.registrations.fetch_add(1, Ordering::Relaxed);
                 assert_eq!(payload["termsOfServiceAgreed"], true);
                 *self.account.lock().unwrap_or_else(PoisonError::into_inner) =
                     header["jwk"].clone();

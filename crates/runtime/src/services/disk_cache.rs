@@ -1,6 +1,6 @@
 //! Keeps what plugins have fetched from other servers, in case these are unavailable after a
-//! restart. Also keeps open alerts and rate limit counters. Each node has its own files. Callers
-//! must encrypt any secrets.
+//! restart. Also keeps open alerts and rate limit counters. Each node has its own files. They
+//! aren't encrypted: callers encrypt any secrets, or use [`DiskCache::save_private`].
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -55,14 +55,23 @@ impl DiskCache {
 
     /// Replaces the value with this key.
     pub async fn save(&self, key: &str, value: &impl Serialize) -> io::Result<()> {
-        let result = self.write(key, value).await;
+        self.save_with_mode(key, value, 0o666).await
+    }
+
+    /// The same in a file that only the node's user can read.
+    pub async fn save_private(&self, key: &str, value: &impl Serialize) -> io::Result<()> {
+        self.save_with_mode(key, value, 0o600).await
+    }
+
+    async fn save_with_mode(&self, key: &str, value: &impl Serialize, mode: u32) -> io::Result<()> {
+        let result = self.write(key, value, mode).await;
         if result.is_err() {
             self.errors.fetch_add(1, Ordering::Relaxed);
         }
         result
     }
 
-    async fn write(&self, key: &str, value: &impl Serialize) -> io::Result<()> {
+    async fn write(&self, key: &str, value: &impl Serialize, mode: u32) -> io::Result<()> {
         let has_stopped = self.has_stopped.load(Ordering::Relaxed);
         let Some(directory) = self.directory.as_ref().filter(|_| !has_stopped) else {
             return Ok(());
@@ -75,6 +84,9 @@ impl DiskCache {
         }
         let path = directory.join(file_name(key));
         let unfinished = path.with_extension("new");
+        let mut options = tokio::fs::OpenOptions::new();
+        options.create(true).append(true).mode(mode);
+        options.open(&unfinished).await?;
         tokio::fs::write(&unfinished, serde_json::to_vec(value)?).await?;
         // otherwise, a power cut can leave an empty file
         let file = tokio::fs::File::open(&unfinished).await?;

@@ -13,14 +13,14 @@ use rand::RngExt;
 use rustls::sign::CertifiedKey;
 use schema::{EntityType, Object, json};
 use tokio::sync::Notify;
-use troop_model::{Certificate, Sni, pem};
+use troop_model::{Certificate, Sni};
 use troop_plugin::{ConfigView, Services};
 use troop_runtime::services::entities::EntityChange;
-use x509_parser::parse_x509_certificate;
 
 use super::backoff::OrderBackoff;
 use super::budget::{OrderBudget, RouteHosts};
 use super::config::AcmeSettings;
+use super::copies;
 use super::renewal_info::RenewalInfo;
 use super::server::{AcmeTransport, IssuedCertificate, order};
 use super::storage::{AcmeStorage, FOREVER, unique_claim};
@@ -32,14 +32,14 @@ const PERIOD: Duration = Duration::from_secs(3600);
 /// How long an order takes at most.
 const ORDER_TTL: Duration = Duration::from_secs(300);
 /// How long other nodes wait if the one that orders has stopped. Until then, it renews its lock.
-const LOCK_TTL: Duration = Duration::from_secs(30);
+pub const LOCK_TTL: Duration = Duration::from_secs(30);
 /// How long to ignore further clients that ask for a name.
 const REQUEST_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of names that wait for an order.
 const MAX_REQUESTS: usize = 256;
 const RECENT: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// The storage key that the node which orders has claimed.
-const LOCK: &str = "lock";
+pub const LOCK: &str = "lock";
 /// The storage key of the names that have a certificate in the storage.
 const NAMES: &str = "certificates";
 
@@ -167,10 +167,9 @@ impl AcmeCertificates {
 
     /// Uses a certificate of the storage.
     fn keep(&self, name: &str, stored: &IssuedCertificate) -> Result<(), String> {
-        let key = pem::private_key(&stored.key)?;
-        let pair = pem::certified_key(pem::certificates(&stored.chain)?, &key)?;
+        let pair = stored.certified_key()?;
         let mut all = HashMap::clone(&self.in_memory.load());
-        all.insert(name.to_owned(), Arc::new(pair));
+        all.insert(name.to_owned(), pair);
         self.in_memory.store(Arc::new(all));
         Ok(())
     }
@@ -309,16 +308,8 @@ pub async fn stored(
     name: &str,
 ) -> Result<Option<IssuedCertificate>, String> {
     if !services.can_change_entities() {
-        let Some(text) = settings.storage.get(&certificate_key(name)).await? else {
-            return Ok(None);
-        };
-        // the key follows the certificates
-        let start = text.find("-----BEGIN PRIVATE KEY").unwrap_or(text.len());
-        let (chain, key) = text.split_at(start);
-        return Ok(Some(IssuedCertificate {
-            chain: chain.to_owned(),
-            key: key.to_owned(),
-        }));
+        let text = settings.storage.get(&certificate_key(name)).await?;
+        return Ok(text.as_deref().map(IssuedCertificate::from_text));
     }
     Ok(
         own_certificate(services, name).map(|own| IssuedCertificate {
@@ -335,7 +326,8 @@ fn own_certificate(services: &Services, name: &str) -> Option<Arc<Certificate>> 
     is_own(&certificate).then_some(certificate)
 }
 
-fn certificate_key(name: &str) -> String {
+/// The storage key of a name's certificate.
+pub fn certificate_key(name: &str) -> String {
     format!("certificate:{name}")
 }
 
@@ -355,6 +347,9 @@ pub async fn obtain(
     if is_configured && own_certificate(services, name).is_none() {
         let text = "the name has another certificate; delete its SNI first";
         return Err(AcmeError::Failed(text.to_owned()));
+    }
+    if replace == Replacement::Never {
+        copies::restore(services, settings, name).await?;
     }
     if use_stored(services, settings, name, replace).await? {
         return Ok(());
@@ -389,7 +384,9 @@ pub async fn obtain(
                 "cannot count an order that a client has caused"
             );
         }
-        Ok(save(services, settings, name, &issued?).await?)
+        save(services, settings, name, &issued?).await?;
+        tracing::info!(name, "new certificate from the ACME server");
+        Ok(())
     };
     let storage = &settings.storage;
     let outcome: Result<(), AcmeError> = storage.hold(LOCK, &claim, LOCK_TTL, ordering).await;
@@ -422,30 +419,27 @@ async fn use_stored(
     if !services.can_change_entities() {
         AcmeCertificates::of(services).keep(name, &stored)?;
     }
+    if let Some(copies) = &settings.copies {
+        copies.keep(name, &stored).await;
+    }
     if replace == Replacement::Always || replace == Replacement::Of(&stored.chain) {
         return Ok(false);
     }
-    let der = pem::certificates(&stored.chain)?.into_iter().next();
-    let der = der.ok_or("the stored certificate is missing")?;
-    let parsed = parse_x509_certificate(&der);
-    let (_, certificate) = parsed.map_err(|_| "the stored certificate is unreadable")?;
-    let validity = certificate.validity();
-    let rest = validity.time_to_expiration().unwrap_or_default();
-    let rest = Duration::try_from(rest).unwrap_or_default();
-    // otherwise, certificates for a few days would be renewed all the time
-    let valid = validity.not_after.timestamp() - validity.not_before.timestamp();
-    let third = Duration::from_secs(u64::try_from(valid / 3).unwrap_or_default());
-    Ok(rest > third.min(settings.renew_before))
+
+    // A certificate for a few days would otherwise be renewed all the time.
+    let validity = stored.validity()?;
+    Ok(validity.rest > settings.renew_before.min(validity.total / 3))
 }
 
-async fn save(
+/// Puts a certificate into use on all nodes that share the storage.
+pub async fn save(
     services: &Services,
     settings: &AcmeSettings,
     name: &str,
     issued: &IssuedCertificate,
 ) -> Result<(), String> {
     if !services.can_change_entities() {
-        let text = format!("{}\n{}", issued.chain, issued.key);
+        let text = issued.to_text();
         let storage: &AcmeStorage = &settings.storage;
         storage.set(&certificate_key(name), &text, FOREVER).await?;
         let mut names = stored_names(services, settings).await?;
@@ -473,7 +467,9 @@ async fn save(
     };
     let saved = services.entities.change(vec![change], None).await;
     saved.map_err(|error| format!("cannot save the certificate: {error}"))?;
-    tracing::info!(name, "new certificate from the ACME server");
+    if let Some(copies) = &settings.copies {
+        copies.keep(name, issued).await;
+    }
     Ok(())
 }
 

@@ -10,8 +10,10 @@ use serde::Deserialize;
 use troop_kit::auth::token::decode_base64;
 use troop_kit::durations::seconds;
 use troop_runtime::services::Services;
+use troop_runtime::services::disk_cache::DiskCache;
 use troop_runtime::services::redis::RedisConfig;
 
+use super::copies::CertificateCopies;
 use super::storage::{AcmeStorage, MemoryStorage, StoredEntries};
 
 /// Kong's message. The check doesn't apply to URLs with a path, such as the default.
@@ -301,7 +303,11 @@ pub struct AcmeSettings {
     pub backoff: Duration,
     pub max_on_demand_per_week: usize,
     pub storage: AcmeStorage,
-    domains: Vec<String>,
+    /// Keeps the account if the storage is in memory.
+    pub account_file: Option<DiskCache>,
+    /// Set if the certificates are in `/certificates`, and this node can change them.
+    pub copies: Option<CertificateCopies>,
+    pub domains: Vec<String>,
     any_domain: bool,
 }
 
@@ -334,6 +340,11 @@ impl AcmeSettings {
                 .max_on_demand_per_week
                 .and_then(|count| usize::try_from(count).ok())
                 .unwrap_or(DEFAULT_ON_DEMAND_PER_WEEK),
+            account_file: matches!(storage, AcmeStorage::Memory(_))
+                .then(|| services.disk_cache.clone()),
+            copies: services
+                .can_change_entities()
+                .then(|| CertificateCopies(StoredEntries(Arc::clone(services)))),
             storage,
             domains: domains
                 .iter()

@@ -63,13 +63,16 @@
 //! share them, and only one node orders at a time. If it stops during an order, another node can
 //! order after at most 30 seconds.
 //!
-//! `troop config sync` leaves these certificates and their SNIs alone. With decK, give your file
-//! `select_tags` so that it does too. Deleting one gets a warning in the response and the log, as
-//! Let's Encrypt only issues five a week for the same name.
+//! `troop config sync` leaves these certificates and their SNIs alone, and so does decK if its file
+//! has `select_tags`. If one is deleted anyway, the plugin restores it from a copy: within seconds
+//! for a name that is written out in `domains`, and otherwise when a client asks for it. To replace
+//! a certificate and its key, use `POST /acme`.
 //!
 //! Nodes without a database (`database = off`) keep certificates and the count of their orders in
-//! memory, and order new ones after each restart. If there are several, set `storage` to `redis`,
-//! so that each can respond to the ACME server and use the same certificates.
+//! memory, and order new ones after each restart. They keep the account in the data directory, in
+//! an unencrypted file that only their user can read. If there are several nodes, or the directory
+//! doesn't last, set `storage` to `redis`. All nodes then use one account and the same
+//! certificates, and each can respond to the ACME server.
 //!
 //! Data planes and other read-only followers only order certificates with `storage = redis`.
 //! Otherwise, order them with `POST /acme` on a member or control plane, which also renews them.
@@ -88,6 +91,7 @@ mod backoff;
 mod budget;
 mod certificates;
 mod config;
+mod copies;
 mod endpoints;
 mod renewal_info;
 mod server;
@@ -178,6 +182,11 @@ impl Plugin for Acme {
         services
             .tasks
             .start("acme", move || certificates::maintain(Arc::clone(&shared)));
+
+        let shared = Arc::clone(services);
+        services
+            .tasks
+            .start("acme", move || copies::restore_listed(Arc::clone(&shared)));
     }
 
     fn endpoints(endpoints: &mut PluginEndpoints) {
@@ -211,11 +220,15 @@ impl Plugin for Acme {
         if is_configured(&configuration, &name) {
             return None;
         }
-        let certificate = self.certificates.in_memory(&name);
-        if certificate.is_none() {
-            self.certificates.request(name);
+        if let Some(certificate) = self.certificates.in_memory(&name) {
+            return Some(certificate);
         }
-        certificate
+
+        // A deleted certificate is served from its copy until it has been restored.
+        let copies = self.settings.copies.as_ref();
+        let copy = copies.and_then(|copies| copies.get(&name));
+        self.certificates.request(name);
+        copy?.certified_key().ok()
     }
 
     async fn rewrite(&self, x: &mut Exchange) -> PhaseResult {

@@ -16,10 +16,12 @@ use rcgen::{
     CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256,
     RsaKeySize,
 };
+use rustls::sign::CertifiedKey;
 use sha2::{Digest, Sha256};
 use tokio::sync::oneshot;
-use troop_model::hex;
+use troop_model::{hex, pem};
 use troop_runtime::services::http::{HttpClient, HttpRequest};
+use x509_parser::parse_x509_certificate;
 
 use super::config::{AcmeKeyType, AcmeSettings};
 use super::storage::FOREVER;
@@ -39,6 +41,49 @@ const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 pub struct IssuedCertificate {
     pub chain: String,
     pub key: String,
+}
+
+/// For how long a certificate is valid.
+pub struct CertificateValidity {
+    pub total: Duration,
+    pub rest: Duration,
+}
+
+impl IssuedCertificate {
+    /// The chain, followed by the key.
+    pub fn to_text(&self) -> String {
+        format!("{}\n{}", self.chain.trim_end(), self.key)
+    }
+
+    pub fn from_text(text: &str) -> Self {
+        let start = text.rfind("-----BEGIN ").unwrap_or(text.len());
+        let (chain, key) = text.split_at(start);
+        Self {
+            chain: chain.to_owned(),
+            key: key.to_owned(),
+        }
+    }
+
+    pub fn certified_key(&self) -> Result<Arc<CertifiedKey>, String> {
+        let key = pem::private_key(&self.key)?;
+        let pair = pem::certified_key(pem::certificates(&self.chain)?, &key)?;
+        Ok(Arc::new(pair))
+    }
+
+    pub fn validity(&self) -> Result<CertificateValidity, String> {
+        let der = pem::certificates(&self.chain)?.into_iter().next();
+        let der = der.ok_or("the stored certificate is missing")?;
+        let parsed = parse_x509_certificate(&der);
+        let (_, certificate) = parsed.map_err(|_| "the stored certificate is unreadable")?;
+
+        let validity = certificate.validity();
+        let total = validity.not_after.timestamp() - validity.not_before.timestamp();
+        let rest = validity.time_to_expiration().unwrap_or_default();
+        Ok(CertificateValidity {
+            total: Duration::from_secs(u64::try_from(total).unwrap_or_default()),
+            rest: Duration::try_from(rest).unwrap_or_default(),
+        })
+    }
 }
 
 /// The storage key of a challenge's response.
@@ -109,9 +154,15 @@ fn account_key(settings: &AcmeSettings) -> String {
 
 /// The account, which is created on first use.
 async fn account(settings: &AcmeSettings, http: &AcmeTransport) -> Result<Account, String> {
-    let Some(known) = settings.storage.get(&account_key(settings)).await? else {
+    let key = account_key(settings);
+    let mut known = settings.storage.get(&key).await?;
+    if let (None, Some(file)) = (&known, &settings.account_file) {
+        known = file.load(&key).await;
+    }
+    let Some(known) = known else {
         return register(settings, http).await;
     };
+
     let credentials = serde_json::from_str(&known);
     let credentials = credentials.map_err(|_| "the stored account is unreadable")?;
     let builder = Account::builder_with_http(Box::new(http.clone()));
@@ -135,6 +186,13 @@ async fn register(settings: &AcmeSettings, http: &AcmeTransport) -> Result<Accou
     let (account, credentials) = created.map_err(text)?;
     let credentials = serde_json::to_string(&credentials).map_err(|error| error.to_string())?;
     settings.storage.set(&key, &credentials, FOREVER).await?;
+
+    // Some CAs let an external account register only once.
+    if let Some(file) = &settings.account_file
+        && let Err(error) = file.save_private(&key, &credentials).await
+    {
+        tracing::error!(%error, "cannot save the ACME account; the next start creates another");
+    }
     Ok(account)
 }
 

@@ -155,11 +155,11 @@ impl AcmeStorage {
 pub struct StoredEntries(pub Arc<Services>);
 
 impl StoredEntries {
-    fn get(&self, key: &str) -> Option<Arc<StoredValue>> {
+    pub fn get(&self, key: &str) -> Option<Arc<StoredValue>> {
         self.0.configuration.load()?.find("key", key)
     }
 
-    async fn set(&self, key: &str, value: &str, ttl: Duration) -> Result<(), String> {
+    pub async fn set(&self, key: &str, value: &str, ttl: Duration) -> Result<(), String> {
         let mut fields = Object::new();
         fields.insert("value".to_owned(), value.into());
         if ttl < FOREVER {

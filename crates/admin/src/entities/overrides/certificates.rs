@@ -13,9 +13,9 @@ use uuid::Uuid;
 use crate::transport::WARNING_HEADER;
 
 const PATH: &str = "/certificates/{certificates}";
-/// decK deletes whatever its file lacks, and ACME servers limit how often they issue a certificate.
-const ACME_DELETED: &str = "deleted a certificate of the plugin acme, which has to order it again; \
-    if decK did this, give its file select_tags";
+/// Somebody who deletes a certificate to get rid of its key has to know that it returns.
+const ACME_DELETED: &str = "deleted a certificate of the plugin acme, which restores it while its \
+    name is in use; to get a new one, use POST /acme";
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.remove("/snis/{snis}/certificate");
