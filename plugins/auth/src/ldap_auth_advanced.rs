@@ -47,6 +47,10 @@
 //! the default, the `allow` list of `acl` ignores them, unless you set its option
 //! `always_use_authenticated_groups`.
 //!
+//! Nested groups aren't followed. If Bob is in `interns`, and that group is a member of `staff`,
+//! most directories list only `interns` for him. `staff` then neither admits him nor, in the `deny`
+//! list of `acl`, stops him. List each group, or use an attribute that has the indirect ones too.
+//!
 //! `groups_required` lists groups of which one is enough. An element with several names, such as
 //! `staff admins`, requires all of these. Put a name with spaces in double quotes, which in YAML is
 //! `groups_required: ['"Domain Admins"']`.
