@@ -62,6 +62,30 @@ fn a_node_that_stops_right_after_an_outage_stores_its_counts() {
 
 #[test]
 #[ignore = "needs postgres"]
+fn an_alert_is_open_while_only_the_exchange_of_counts_fails() {
+    let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
+    let node = limited_node(&server, &upstream);
+    let has_alert = || {
+        let alerts = node.admin.get("/alerts").expect(200);
+        let mut alerts = alerts["data"].as_array().into_iter().flatten();
+        alerts.any(|alert| {
+            let message = alert["message"].as_str().unwrap_or_default();
+            alert["rule"] == "store" && message.contains("counts of rate limits")
+        })
+    };
+
+    server.query("ALTER TABLE troop_counters ADD CONSTRAINT no_counts CHECK (false) NOT VALID");
+    assert_eq!(used_after_request(&node), 1);
+    wait_for("the alert opens", has_alert);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+
+    server.query("ALTER TABLE troop_counters DROP CONSTRAINT no_counts");
+    wait_for("the alert ends", || !has_alert());
+    assert_eq!(stored(&server), "1");
+}
+
+#[test]
+#[ignore = "needs postgres"]
 fn what_a_node_allows_alone_survives_restarts_and_is_added_once() {
     let (mut server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
     let mut node = limited_node(&server, &upstream);

@@ -448,6 +448,10 @@ impl Quota for DatabaseLimits {
 
     fn note_local_count(&self) {}
 
+    fn exchange_problem(&self) -> Option<String> {
+        self.exchange()?.problem()
+    }
+
     fn last_overflow(&self) -> Option<Moment> {
         *self.last_overflow.lock()
     }

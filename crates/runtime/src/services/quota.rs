@@ -162,6 +162,11 @@ pub trait Quota: Send + Sync {
         None
     }
 
+    /// Why this node can't exchange counts with its database, if that has been so for a while.
+    fn exchange_problem(&self) -> Option<String> {
+        None
+    }
+
     /// When windows were last dropped before their end, because there were too many.
     fn last_overflow(&self) -> Option<Moment> {
         None

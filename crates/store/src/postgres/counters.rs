@@ -132,6 +132,7 @@ pub async fn run(
         match exchanged {
             Ok(()) => {
                 failures = 0;
+                *state.failure.lock() = None;
                 if next_roll_call.is_some() {
                     set_peers(Some(peers));
                 }
@@ -141,6 +142,7 @@ pub async fn run(
             Err(error) => {
                 connection = None;
                 failures += 1;
+                state.note_failure(error.to_string());
                 // the server may only have closed an idle connection
                 if failures == 2 {
                     tracing::warn!(%error, "each node counts its requests for itself: cannot \

@@ -51,6 +51,9 @@ pub struct ReportQuery;
 pub struct NodeReport {
     /// Why changes of the configuration can't be stored.
     pub store_problem: Option<String>,
+    /// Why the counts of rate limits can't be exchanged with other nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counts_problem: Option<String>,
     /// Whether the node may lack changes of others.
     #[serde(default)]
     pub is_outdated: bool,
@@ -193,6 +196,7 @@ impl NodeQuery for ReportQuery {
     fn respond(self, context: &AdminContext) -> NodeReport {
         NodeReport {
             store_problem: store_problem(context),
+            counts_problem: (context.services.quota.get()).and_then(|it| it.exchange_problem()),
             is_outdated: is_outdated(context),
             is_closed: context
                 .peers

@@ -1,4 +1,6 @@
-//! Nodes that can't store changes, or can't read those of others.
+//! Nodes that can't store changes, can't read those of others, or can't exchange counts.
+
+use troop_admin_core::all_nodes::NodeLabel;
 
 use super::AlertRule;
 use crate::alerts::alert::{Alert, AlertEntity, AlertSeverity};
@@ -6,7 +8,10 @@ use crate::alerts::state::AlertRound;
 
 pub fn alerts(round: &AlertRound) -> Vec<Alert> {
     let alerts = round.reports.iter().filter_map(|(node, report)| {
-        let reason = report.store_problem.clone()?;
+        let Some(reason) = report.store_problem.clone() else {
+            return Some(counts_alert(node, report.counts_problem.as_ref()?, round));
+        };
+
         let mut alert = round.open(AlertRule::Store, AlertEntity::node(node));
         alert.severity = AlertSeverity::Failing;
         alert.message = format!("{} can't store changes", node.name);
@@ -19,6 +24,16 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
         Some(alert)
     });
     alerts.collect()
+}
+
+fn counts_alert(node: &NodeLabel, reason: &str, round: &AlertRound) -> Alert {
+    let mut alert = round.open(AlertRule::Store, AlertEntity::node(node));
+    alert.severity = AlertSeverity::Failing;
+    alert.message = format!("{} can't exchange the counts of rate limits", node.name);
+    alert.detail = Some(format!(
+        "{reason}; the node counts alone, so clients can exceed limits with the policy cluster"
+    ));
+    alert
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@ use super::OpenCount;
 
 /// A process is behind if the database may lack counts that are older than this.
 const MAX_LAG: Duration = Duration::from_secs(1);
+/// For how long exchanges must fail before that is reported.
+const MIN_FAILURE: Duration = Duration::from_secs(5);
 /// How long [`CountExchange::flush`] waits for the database.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,6 +31,8 @@ pub struct CountExchange {
     pub(super) stored_until: Mutex<Instant>,
     /// When the last exchange began that has succeeded, or has found the database unavailable.
     pub(super) attempted: watch::Sender<Instant>,
+    /// Since when all exchanges have failed, and why the last one has.
+    pub(super) failure: Mutex<Option<(Instant, String)>>,
 }
 
 impl Default for CountExchange {
@@ -38,6 +42,7 @@ impl Default for CountExchange {
             earlier: Mutex::default(),
             stored_until: Mutex::new(Instant::now()),
             attempted: watch::Sender::new(Instant::now()),
+            failure: Mutex::default(),
         }
     }
 }
@@ -46,6 +51,18 @@ impl CountExchange {
     /// Whether the database may lack more than the counts of the last second.
     pub fn is_behind(&self) -> bool {
         self.stored_until.lock().elapsed() > MAX_LAG
+    }
+
+    /// Why counts can't be exchanged, if that has been so for a while.
+    pub fn problem(&self) -> Option<String> {
+        let (since, reason) = self.failure.lock().clone()?;
+        (since.elapsed() >= MIN_FAILURE).then_some(reason)
+    }
+
+    pub(super) fn note_failure(&self, reason: String) {
+        let mut failure = self.failure.lock();
+        let since = failure.take().map_or_else(Instant::now, |(since, _)| since);
+        *failure = Some((since, reason));
     }
 
     /// The rows that the database may lack. `own` are those of this process.
