@@ -9,6 +9,7 @@ mod batch;
 mod claims;
 mod closing;
 mod lifecycle;
+mod min_time;
 mod origin;
 mod peers;
 mod quarantine;
@@ -47,6 +48,7 @@ use arrivals::Arrivals;
 use batch::{Batch, Job, JobQueue};
 use claims::{ClaimRound, ValueReservation};
 use closing::Closing;
+use min_time::MinTime;
 use peers::{PeerInfo, is_recent};
 use quarantine::Suspects;
 use removal::Removal;
@@ -70,6 +72,7 @@ pub struct Engine {
     clock_monitor: ClockMonitor,
     /// The last result of `median_offset`.
     last_median_offset: i64,
+    min_time: MinTime,
     replica: Replica,
     rng: SmallRng,
     started: Option<Now>,
@@ -84,8 +87,7 @@ pub struct Engine {
     is_member: bool,
     /// What was last found at the seeds.
     seeds: Option<SeedSurvey>,
-    /// When this node was last synchronized with a ready peer, by the cluster's wall clock, in
-    /// milliseconds.
+    /// When this node was last synchronized with a ready peer, by [`MinTime`].
     synced_at_wall: u64,
     meta_saved_at: u64,
     peers: BTreeMap<NodeId, PeerInfo>,
@@ -107,8 +109,8 @@ pub struct Engine {
     /// Recent digests of this node. A peer with one of them is only slightly behind.
     recent: VecDeque<(u64, Digest)>,
     published: Option<NodeState>,
-    /// When an old change last arrived, by the cluster's wall clock. Members that were synchronized
-    /// before that may not have it. Stored records count from the start.
+    /// When an old change last arrived, by [`MinTime`]. Members that were synchronized before that
+    /// may not have it. Stored records count from the start.
     old_change_at_wall: u64,
     suspects: Suspects,
     quarantined: BTreeMap<RecordKey, RecordVersion>,
@@ -149,6 +151,7 @@ impl Engine {
     /// Creates a node from its stored state.
     pub fn new(config: EngineConfig, stored: StoredState) -> Self {
         let closing = Closing::restore(&stored.meta);
+        let min_time = MinTime::restore(&stored.meta);
         let replica = Replica::load(stored.records, stored.meta.horizon);
         let clock = Clock::new(config.node);
         let (suspects, quarantined) = Suspects::at_start(
@@ -161,6 +164,7 @@ impl Engine {
             clock,
             clock_monitor: ClockMonitor::default(),
             last_median_offset: 0,
+            min_time,
             rng: SmallRng::seed_from_u64(config.seed),
             started: None,
             numbers: 0,

@@ -362,6 +362,7 @@ impl Engine {
                 suspects: self.suspects.list(),
                 contact: Some(self.closing.stored),
                 last_write: batch.seen.of_node(self.config.node),
+                min_time: Some(self.min_time.at(now)),
             };
             removed.sort();
             removed.dedup();
@@ -444,7 +445,8 @@ impl Engine {
         let mut rejected = 0;
         overlay.reserve(records.len());
         for record in records {
-            self.clock.observe(record.version.stamp, now.wall);
+            self.clock
+                .observe(record.version.stamp, self.stamp_time(now));
             match self.replica.outcome_of(&record) {
                 ApplyOutcome::Applied
                     if overlay

@@ -148,7 +148,7 @@ impl Engine {
             .filter(|wanted| self.other_owner(wanted).is_none())
             .cloned()
             .collect();
-        let stamp = self.clock.tick(now.wall);
+        let stamp = self.clock.tick(self.stamp_time(now));
         let parts = parts(&to_claim);
         let peers: Vec<NodeId> = self.live().filter(|_| !to_claim.is_empty()).collect();
         let number = self.next_number();
@@ -207,7 +207,7 @@ impl Engine {
         wanted: &[WantedValue],
         now: Now,
     ) {
-        self.clock.observe(stamp, now.wall);
+        self.clock.observe(stamp, self.stamp_time(now));
         let mut taken = Vec::new();
         for (at, wanted) in wanted.iter().enumerate() {
             let value = value(wanted);

@@ -22,14 +22,16 @@ const REMOVAL_KNOWN_AFTER: u64 = 500;
 impl Engine {
     pub(super) fn start(&mut self, now: Now) {
         self.started = Some(now);
+        self.min_time.start(now);
         // continue after the latest stamp, unless a clock was far ahead
+        let time = self.stamp_time(now);
         for stamp in self.replica.stamps() {
-            self.clock.observe(stamp, now.wall);
+            self.clock.observe(stamp, time);
         }
         self.scrubbed_at = now.mono;
         self.horizon_checked_at = now.mono;
         self.recent.push_back((now.mono, self.replica.digest()));
-        self.old_change_at_wall = now.wall;
+        self.old_change_at_wall = self.min_time.at(now);
         self.suspects.begin(now.mono);
         // store the number of crashes before anything is put into effect
         self.queue.push(Job::Meta);
@@ -59,6 +61,7 @@ impl Engine {
 
     pub(super) fn tick(&mut self, now: Now) {
         self.last_median_offset = self.median_offset();
+        self.update_min_time(now);
         self.finish_claim_rounds(now);
         self.drop_expired_reservations(now);
         self.abandon_late_pushes(now);
@@ -192,14 +195,15 @@ impl Engine {
         } else {
             record.version.stamp
         };
-        if made.millis() + self.horizon_margin() >= self.time(now) {
+        let time = self.min_time.at(now);
+        if made.millis() + self.horizon_margin() >= time {
             return;
         }
 
         // A new life of an existing key also counts, as a node that only has the old tombstone may
         // be about to purge it.
         if !record.is_alive() || self.replica.version(&record.key).life != record.version.life {
-            self.old_change_at_wall = self.time(now);
+            self.old_change_at_wall = time;
         }
     }
 

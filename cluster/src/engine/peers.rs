@@ -28,7 +28,7 @@ pub(super) struct PeerInfo {
     pub clock_offset: Option<i64>,
     /// When it last responded to a ping.
     pub heard_at: Option<u64>,
-    /// When both digests were last equal, by the cluster's wall clock.
+    /// When both digests were last equal, by [`Engine::min_time_of`].
     pub equal_at_wall: u64,
     /// The version vector that it has reported, and when, if some of these writes have not arrived
     /// here.
@@ -116,7 +116,8 @@ impl Engine {
 
     /// Records whether a peer has the same digest.
     pub(super) fn compare_digest(&mut self, node: NodeId, now: Now) {
-        let (ours, time) = (self.replica.digest(), self.time(now));
+        let (ours, time) = (self.replica.digest(), self.min_time.at(now));
+        let peer_time = self.min_time_of(node, now);
         let settled = self.inflight.is_none();
         // a peer with a recent digest of this node is only slightly behind
         let oldest = now.mono.saturating_sub(2 * self.config.gossip_interval);
@@ -129,7 +130,7 @@ impl Engine {
             peer.caught_up();
             if settled && peer.live {
                 self.missing_changes = None;
-                peer.equal_at_wall = time;
+                peer.equal_at_wall = peer_time;
                 if state.ready && !self.closing.needs_session {
                     self.synced_at_wall = self.synced_at_wall.max(time);
                     self.join(now);
@@ -160,7 +161,8 @@ impl Engine {
     }
 
     /// The median time of live nodes, in milliseconds since 1970. Times that are stored or compared
-    /// with other nodes use it, as this clock may be wrong.
+    /// with other nodes use it, as this clock may be wrong. The median of two clocks can be wrong
+    /// too, so the horizon depends on [`MinTime`] instead.
     pub(super) fn time(&self, now: Now) -> u64 {
         now.wall.saturating_add_signed(self.last_median_offset)
     }

@@ -225,7 +225,7 @@ impl Engine {
         }
         if session.peer_ready {
             self.missing_changes = None;
-            self.synced_at_wall = self.synced_at_wall.max(self.time(now));
+            self.synced_at_wall = self.synced_at_wall.max(self.min_time.at(now));
             self.join(now);
         }
         // the peer may lack something that this node had before

@@ -6,6 +6,7 @@ mod peers;
 mod readiness;
 mod undecodable;
 mod writes;
+mod wrong_clocks;
 
 use super::*;
 use crate::record::Record;

@@ -135,6 +135,9 @@ pub struct Meta {
     /// the node's records and its clock. If it went back in a restart, peers would take new writes
     /// for known ones. It is only stored after `contact`, where earlier versions ignore it.
     pub last_write: Option<Stamp>,
+    /// A time that has passed, whatever the wall clock shows after a restart, in milliseconds since
+    /// 1970. It is only stored after `last_write`, where earlier versions ignore it.
+    pub min_time: Option<u64>,
 }
 
 impl Meta {
@@ -146,12 +149,15 @@ impl Meta {
             self.ever_ready,
             &self.suspects,
         );
-        let encoded = match (self.contact, self.last_write) {
-            (Some(contact), Some(write)) => {
+        let encoded = match (self.contact, self.last_write, self.min_time) {
+            (Some(contact), Some(write), Some(time)) => {
+                bincode::encode_to_vec((fields, contact, write, time), config)
+            }
+            (Some(contact), Some(write), None) => {
                 bincode::encode_to_vec((fields, contact, write), config)
             }
-            (Some(contact), None) => bincode::encode_to_vec((fields, contact), config),
-            (None, _) => bincode::encode_to_vec(fields, config),
+            (Some(contact), None, _) => bincode::encode_to_vec((fields, contact), config),
+            (None, ..) => bincode::encode_to_vec(fields, config),
         };
         encoded.expect("encoding into a vector cannot fail")
     }
@@ -160,6 +166,7 @@ impl Meta {
         let (horizon, synced_at_wall, ever_ready, suspects) = take(&mut bytes)?;
         let contact = (!bytes.is_empty()).then(|| take(&mut bytes)).transpose()?;
         let last_write = (!bytes.is_empty()).then(|| take(&mut bytes)).transpose()?;
+        let min_time = (!bytes.is_empty()).then(|| take(&mut bytes)).transpose()?;
 
         Ok(Self {
             horizon,
@@ -168,6 +175,7 @@ impl Meta {
             suspects,
             contact,
             last_write,
+            min_time,
         })
     }
 }

@@ -266,7 +266,7 @@ impl Engine {
             {
                 continue;
             }
-            let stamp = self.clock.tick_after(now.wall, base.stamp);
+            let stamp = self.clock.tick_after(self.stamp_time(now), base.stamp);
             let deleted = draft.body.is_none();
             let life = match here {
                 None if draft.is_default => RecordVersion::DEFAULT_LIFE + u64::from(deleted),

@@ -181,6 +181,23 @@ fn the_last_write_follows_the_contact() {
 }
 
 #[test]
+fn the_minimum_time_follows_the_last_write() {
+    let earlier = Meta {
+        contact: Some(StoredContact::default()),
+        last_write: Some(Stamp::from_time(7, NodeId(8))),
+        ..samples::meta()
+    };
+    let meta = Meta {
+        min_time: Some(9),
+        ..earlier.clone()
+    };
+
+    let bytes = [earlier.encode(), vec![9]].concat();
+    assert_eq!(meta.encode(), bytes);
+    assert_eq!(Meta::decode(&bytes).expect("metadata"), meta);
+}
+
+#[test]
 fn join_tokens_only_change_with_their_prefix() {
     let text = samples::join_token().to_text();
     assert_eq!(

@@ -68,6 +68,7 @@ pub fn meta() -> Meta {
         suspects,
         contact: None,
         last_write: None,
+        min_time: None,
     }
 }
 

@@ -33,6 +33,14 @@ fn nodes_converge_and_lose_no_confirmed_write() {
     check_schedules(100);
 }
 
+/// In these schedules, a node writes with a clock that is hours behind, while its peers purge
+/// tombstones.
+#[test]
+fn a_clock_that_is_set_back_loses_no_write_and_opens_no_route() {
+    let failures = simulate([3154, 4726, 6682, 7113, 7402].into_iter());
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
 #[test]
 fn the_rules_hold_while_nodes_come_and_go() {
     check_autoscaling(4, 15);

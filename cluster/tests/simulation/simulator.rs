@@ -453,7 +453,7 @@ impl Simulation {
                             None => node.before.remove(&key),
                         };
                     }
-                    node.meta = changes.meta;
+                    node.meta = Meta::decode(&changes.meta.encode()).expect("metadata");
                     Event::Committed { commit }
                 };
                 let takes = self.rng.random_range(0..3);
