@@ -143,6 +143,15 @@ def check_fields(request: dict, of_messages: set[str]) -> None:
         assert all(call.keys() <= {"id", "type", "function", "index"} for call in message.get("tool_calls") or []), "unknown field in a call"
 
 
+def check_unknown(request: dict, *names: str) -> None:
+    """For the fields of OpenAI that a provider rejects."""
+    assert not request.keys() & set(names), f"unknown fields: {sorted(request.keys() & set(names))}"
+
+
+def check_no_developer(request: dict) -> None:
+    assert all(message["role"] != "developer" for message in request["messages"]), "unknown role: developer"
+
+
 def vllm_chat(request: dict, answer: Answer) -> Output:
     """vLLM has no rules for names, IDs or reasoning."""
     return lenient_chat({name: value for name, value in request.items() if name != "tools"} | {"messages": request["messages"][:1]}, answer)
@@ -150,7 +159,13 @@ def vllm_chat(request: dict, answer: Answer) -> Output:
 
 def cerebras_chat(request: dict, answer: Answer) -> Output:
     check_fields(request, {"name", "reasoning"})
+    check_unknown(request, "metadata", "prompt_cache_retention", "safety_identifier", "store", "verbosity")
     return chat(without(request, "reasoning"), answer)
+
+
+def dashscope_chat(request: dict, answer: Answer) -> Output:
+    check_no_developer(request)
+    return lenient_chat(request, answer)
 
 
 def databricks_chat(request: dict, answer: Answer) -> Output:
@@ -160,24 +175,30 @@ def databricks_chat(request: dict, answer: Answer) -> Output:
 
 def deepseek_chat(request: dict, answer: Answer) -> Output:
     assert all("reasoning_content" in each for each in request["messages"] if each.get("tool_calls")), "reasoning_content is missing"
+    check_no_developer(request)
     return lenient_chat(request, answer)
 
 
 def gemini_chat(request: dict, answer: Answer) -> Output:
     assert all("extra_content" in each["tool_calls"][0] for each in request["messages"] if each.get("tool_calls")), "no thought_signature"
+    check_unknown(request, "frequency_penalty", "metadata", "prompt_cache_key", "prompt_cache_retention", "safety_identifier")
+    check_unknown(request, "seed", "store", "verbosity")
     return lenient_chat(request, answer)
 
 
 def mistral_chat(request: dict, answer: Answer) -> Output:
     """The order of roles is that of the validator in mistral-common 1.13, and of the API's errors."""
     check_fields(request, {"prefix"})
+    check_unknown(request, "prompt_cache_retention", "safety_identifier", "seed", "store", "stream_options", "user", "verbosity")
+    check_no_developer(request)
+    assert all("name" not in each for each in request["messages"] if each["role"] != "tool"), "unknown field: name"
     roles = [message["role"] for message in request["messages"]]
     assert not {("assistant", "system"), ("tool", "system")} & set(itertools.pairwise(roles)), "unexpected role 'system'"
     assert ("tool", "user") not in itertools.pairwise(roles), "unexpected role 'user' after role 'tool'"
     calls = [call["id"] for message in request["messages"] for call in message.get("tool_calls") or []]
     results = [message["tool_call_id"] for message in request["messages"] if message["role"] == "tool"]
     assert calls == results and all(re.fullmatch(r"[a-zA-Z0-9]{9}", each) for each in calls), "invalid ID of a call"
-    return chat(request, answer)
+    return chat({name: value for name, value in request.items() if name != "random_seed"}, answer)
 
 
 def completions(request: dict, answer: Answer) -> Output:

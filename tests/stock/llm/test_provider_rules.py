@@ -1,4 +1,4 @@
-"""A conversation with tools and reasoning can start at any provider, and continue at any other."""
+"""Each provider gets requests that it accepts. A conversation with tools and reasoning can start at any, and continue at any other."""
 
 import formats
 import pytest
@@ -13,6 +13,7 @@ PROVIDERS = {
     "anthropic": ("anthropic", formats.chat, {"thinking": THOUGHT}),
     "bedrock": ("bedrock", formats.chat, {}),
     "cerebras": ("openai", formats.cerebras_chat, {"more_fields": {"reasoning": THOUGHT}}),
+    "dashscope": ("openai", formats.dashscope_chat, {"more_fields": {"reasoning_content": THOUGHT}}),
     "databricks": ("openai", formats.databricks_chat, {"call_prefix": "functions.search:"}),
     "deepseek": ("openai", formats.deepseek_chat, {"more_fields": {"reasoning_content": THOUGHT}}),
     "gemini": ("openai", formats.gemini_chat, {"more_call_fields": SIGNATURE}),
@@ -128,3 +129,109 @@ def test_mistral_gets_a_reminder_that_an_agent_adds_to_a_result(new_route: NewRo
     history[-1]["content"].append({"type": "text", "text": "Be brief."})
     take_turn(route, "anthropic", "mistral", history, False)
     assert [message["content"] for message in mistral.requests[-1].json()["messages"][-3:]] == ["Bug, Story", "OK", "Be brief."]
+
+
+HINTS = {"frequency_penalty": 0.5, "metadata": {"team": "a"}, "prompt_cache_key": "k", "prompt_cache_retention": "24h", "seed": 1}
+HINTS |= {"safety_identifier": "anna", "store": False, "stream_options": {"include_usage": True}, "user": "anna", "verbosity": "low"}
+
+
+@pytest.mark.parametrize("is_fallback", [False, True], ids=["alone", "fallback"])
+@pytest.mark.parametrize("name", [name for name, (kind, *_) in PROVIDERS.items() if kind == "openai"])
+def test_a_request_for_openai_works_at_each_provider(new_route: NewRoute, new_provider: NewProvider, name: str, is_fallback: bool) -> None:
+    provider, target = start(new_provider, name)
+    config = {"targets": [target]}
+    if is_fallback:
+        busy = new_provider("openai")
+        busy.status = 429
+        targets = [busy.target(name=f"model-of-{name}") | {"weight": 100}, target | {"weight": 1}]
+        config = {"targets": targets, "balancer": {"algorithm": "priority", "failover_criteria": ["http_429", "non_idempotent"]}}
+    route = new_route({"ai-proxy-advanced": config})
+
+    messages = [
+        {"role": "developer", "content": "Be brief."},
+        {"role": "user", "name": "anna", "content": "Hello"},
+        {"role": "user", "name": "ben", "content": [{"type": "text", "text": "Hi"}]},
+    ]
+    tools = [{"type": "function", "function": {"name": "now", "parameters": SCHEMA}}]
+    chats = route.openai.chat.completions.with_raw_response
+    response = chats.create(model=f"model-of-{name}", messages=messages, tools=tools, stream=True, **HINTS)
+    assert "Hello, " in [choice.delta.content for chunk in response.parse() for choice in chunk.choices]
+
+    # Each hint either arrives or is named.
+    [sent] = (request.json() for request in provider.requests)
+    arrived = {name.removeprefix("random_") for name in sent}
+    omitted = response.headers.get("X-Troop-Omitted-Fields", "").replace(",", "").split()
+    assert set(omitted) == HINTS.keys() - arrived
+    assert not omitted or name not in ("dashscope", "deepseek", "openai", "vllm")
+
+    if name in ("dashscope", "deepseek", "mistral"):
+        messages[0]["role"] = "system"
+    if name == "mistral":
+        parts = [{"type": "text", "text": text} for text in ["ben:", "Hi"]]
+        messages[1:] = [{"role": "user", "content": "anna:\nHello"}, {"role": "user", "content": parts}]
+    assert sent["messages"] == messages
+
+
+def test_the_only_target_gets_its_own_long_ids_back(new_route: NewRoute, new_provider: NewProvider) -> None:
+    provider, target = start(new_provider, "gemini")
+    provider.fixed = {"choices": []}
+    call = {"id": "a" * 50, "type": "function", "function": {"name": "now", "arguments": "{}"}} | SIGNATURE
+    messages = [*HELLO, {"role": "assistant", "tool_calls": [call]}, {"role": "tool", "tool_call_id": call["id"], "content": "noon"}]
+    new_route({"ai-proxy": target}).post({"messages": messages})
+    assert provider.requests[0].json()["messages"] == messages
+
+
+@pytest.mark.parametrize(
+    ("name", "model", "has_tools", "wanted", "expected", "is_lost"),
+    [
+        ("openai", "gpt-4o", True, "medium", None, True),
+        ("openai", "o3", True, "none", "low", False),
+        ("openai", "gpt-5", True, "medium", "medium", False),
+        ("openai", "gpt-5-mini", True, "none", "minimal", False),
+        ("openai", "gpt-5.1", True, "xhigh", "high", False),
+        ("openai", "gpt-5.4", True, "medium", None, True),
+        ("openai", "gpt-5.4", True, "none", "none", False),
+        ("openai", "gpt-5.4", False, "medium", "medium", False),
+        ("openai", "gpt-5.5", True, "medium", None, True),
+        ("openai", "gpt-5.6", True, None, "none", False),
+        ("openai", "gpt-5.6", False, None, None, False),
+        ("openai", "gpt-6-sol", True, "medium", "none", True),
+        ("openai", "gpt-6-astra", False, "none", "low", False),
+        ("openai", "openai/gpt-5.4", True, "medium", "medium", False),
+        ("cerebras", "gpt-oss-120b", True, "xhigh", "high", False),
+        ("cerebras", "zai-glm-4.7", True, "medium", None, True),
+        ("cohere", "command-a-reasoning-08-2025", True, "medium", "high", False),
+        ("deepseek", "deepseek-v4-pro", True, "xhigh", "xhigh", False),
+        ("gemini", "gemini-2.5-flash", True, "none", "none", False),
+        ("gemini", "gemini-2.5-pro", True, "none", "low", False),
+        ("gemini", "gemini-3-flash-preview", True, "xhigh", "high", False),
+        ("mistral", "mistral-small-latest", True, "medium", "high", False),
+        ("mistral", "mistral-small-latest", True, "none", "none", False),
+        ("mistral", "mistral-large-latest", True, "medium", None, True),
+        ("mistral", "mistral-large-latest", True, "none", None, True),
+        ("vllm", "gpt-4", True, "medium", "medium", False),
+        ("xai", "grok-4", True, "medium", None, True),
+    ],
+)
+def test_a_model_gets_an_effort_that_it_accepts(
+    new_route: NewRoute, new_provider: NewProvider, name: str, model: str, has_tools: bool, wanted: str | None, expected: str | None, is_lost: bool
+) -> None:
+    provider = new_provider("openai")
+    target = provider.target(name=model, **OPTIONS.get(name, {}))
+    target["model"]["provider"] = name
+    route = new_route({"ai-proxy": target})
+
+    in_anthropics_format = {
+        None: {},
+        "none": {"thinking": {"type": "disabled"}},
+        "medium": {"thinking": {"type": "enabled", "budget_tokens": 8000}},
+        "xhigh": {"output_config": {"effort": "xhigh"}},
+    }
+    for api, effort, tool in [
+        (route.openai.chat.completions, {"reasoning_effort": wanted} if wanted else {}, {"type": "function", "function": {"name": "now"}}),
+        (route.anthropic.messages, in_anthropics_format[wanted], {"name": "now", "input_schema": SCHEMA}),
+    ]:
+        tools = {"tools": [tool]} if has_tools else {}
+        response = api.with_raw_response.create(model=model, messages=HELLO, max_tokens=9000, **effort, **tools)
+        assert provider.requests[-1].json().get("reasoning_effort") == expected
+        assert response.headers.get("X-Troop-Omitted-Fields") == (next(iter(effort)) if is_lost else None)

@@ -85,8 +85,8 @@
 //! For `dashscope`, `ollama` and `vllm`, the URL needs no path.
 //!
 //! # Conversion
-//! Between equal formats, a request keeps its bytes, apart from what you configure and the fields
-//! that a provider names differently. Otherwise, texts, images, PDFs, tools, schemas and reasoning
+//! Between equal formats, a request keeps its bytes, apart from what you configure and what the
+//! provider would reject. Otherwise, texts, images, PDFs, tools, schemas and reasoning
 //! are converted. A field without an equivalent, such as `logprobs` or `json_object` for Anthropic,
 //! gets a 400 that names it. Hints don't change what a response means, so they are left out
 //! instead, and the response's header `X-Troop-Omitted-Fields` names them:
@@ -114,7 +114,8 @@
 //!   out like a hint if the model has such a name, even between equal formats.
 //! - If a request allows no tools, Bedrock gets earlier calls and their results as text.
 //!
-//! After a conversion or with several targets, the history is also adapted to these providers:
+//! The messages are also adapted to each provider. The first two rows and the last one only apply
+//! after a conversion or with several targets:
 //!
 //! | Provider | Gets |
 //! |---|---|
@@ -126,7 +127,10 @@
 //! | `mistral` | IDs of nine characters, no other provider's fields, late system texts as `user` |
 //! | Others with OpenAI's format | IDs of up to 40 bytes, Mistral's thinking in its usual field |
 //!
-//! Mistral also gets an `OK` of the assistant between a tool's result and a message of the user.
+//! `dashscope`, `deepseek` and `mistral` get the role `developer` as `system`. Mistral also gets a
+//! message's `name` before its text, and an `OK` of the assistant between a tool's result and a
+//! message of the user.
+//!
 //! With a thinking budget, Claude rejects a turn that another model has started. So `thinking` is
 //! left out like a hint until the user's next message.
 //!
@@ -134,6 +138,33 @@
 //! works if the request can go to just one target, which has Anthropic's format, and if
 //! `allowed_client_headers` has `anthropic-beta`. Otherwise it gets a 400, after which the SDK
 //! sends whole histories.
+//!
+//! These providers have OpenAI's format, but reject some of its hints. Those are left out, and
+//! named in the same header:
+//!
+//! | Hints | Aren't sent to |
+//! |---|---|
+//! | `store`, `safety_identifier`, `verbosity` | `cerebras`, `gemini`, `mistral` |
+//! | `prompt_cache_options`, `prompt_cache_retention` | `cerebras`, `gemini`, `mistral` |
+//! | `metadata` | `cerebras`, `gemini` |
+//! | `frequency_penalty`, `prediction`, `prompt_cache_key`, `seed` | `gemini` |
+//! | `user` | `mistral` |
+//! | `stream_options` | `cohere`, `databricks`, `mistral`, Azure's API before 2024-08 |
+//!
+//! Vertex AI gets all of them.
+//!
+//! # Reasoning effort
+//! Models accept different values of `reasoning_effort`, which is also what Anthropic's `thinking`
+//! becomes. In a chat, a model of OpenAI, Cerebras, Cohere, Gemini, Mistral or xAI gets the next
+//! higher value that it accepts, or else its highest. So `medium` becomes `high` for
+//! `mistral-small-latest`, and `none` becomes `minimal` for `gpt-5`. For a model without efforts,
+//! such as `gpt-4o` or `mistral-large-latest`, the field is left out like a hint. Troop recognizes
+//! models by their names.
+//!
+//! **Since `gpt-5.4`, OpenAI only accepts an effort together with tools in the Responses API.** In
+//! a chat with tools, `gpt-5.4` and `gpt-5.5` use their default effort. `gpt-5.6`, `gpt-6-sol` and
+//! `gpt-6-luna` don't reason at all there, and `gpt-6-astra` rejects the request. To avoid that,
+//! use `llm/v1/responses` and a client for that API.
 //!
 //! # Models
 //! With `model.name`, clients can only use this model. Fields that name more models get a 400:
@@ -174,6 +205,11 @@
 //!
 //! Anthropic's format has one block at a time. If a provider with another format mixes the pieces
 //! of several tool calls, up to 4 MiB wait until the arguments of the earlier call are complete.
+//!
+//! Some servers with OpenAI's format stream chats that its SDKs can't put together. Troop repairs
+//! these events, and the others keep their bytes. Each tool call gets an ID and its own `index`,
+//! counted from 0. A repeated role, ID or name is removed, and Mistral's thinking becomes
+//! `reasoning_content`. With `preserve`, nothing is repaired.
 //!
 //! Errors of the provider and the gateway have the form that the client's SDK expects. A stream
 //! that breaks or times out ends with an error event.

@@ -9,6 +9,7 @@ pub(crate) mod conditions;
 pub mod config;
 pub(crate) mod conversation;
 pub(crate) mod convert;
+mod effort;
 pub(crate) mod endpoint;
 pub(crate) mod enterprise;
 pub(crate) mod errors;
@@ -96,7 +97,7 @@ fn no_memory(error: MemoryError) -> Reply {
     rejection(error.status(), &error.to_string())
 }
 
-async fn read_bytes(x: &mut Exchange, max_size: u64) -> Result<Bytes, Reply> {
+pub(crate) async fn read_bytes(x: &mut Exchange, max_size: u64) -> Result<Bytes, Reply> {
     let max_size = usize::try_from(max_size).unwrap_or(usize::MAX);
     form::bytes(x, max_size, Need::Required)
         .await?

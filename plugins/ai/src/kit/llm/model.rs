@@ -92,14 +92,10 @@ impl LlmModel {
         let length = ModelRequest::new(Bytes::new(), openai).max_tokens;
         let edited = JsonFields::of_object(text.as_bytes()).and_then(|mut request| {
             let mut omitted = OmittedFields::default();
-            self.set_options(
-                LlmFormat::OpenAi.api(task),
-                length,
-                &mut request,
-                &mut omitted,
-            );
+            let format = LlmFormat::OpenAi.api(task);
+            self.set_options(format, length, &mut request, &mut omitted);
             if self.format == LlmFormat::OpenAi {
-                self.adapt_fields(&mut request, &mut omitted);
+                self.adapt_fields(format, &mut request, &mut omitted);
             }
             uncounted_object(request.edited().as_bytes())
         });

@@ -350,12 +350,6 @@ fn reasoning_effort(request: &mut Json) -> Json {
         effort = Some("none");
     }
     request.take_if("thinking.type", "adaptive");
-
-    // These models never reason, and reject the field.
-    let model = request["model"].text();
-    if model.contains("gpt-3") || model.contains("gpt-4") {
-        return Json::Null;
-    }
     request.take("output_config.effort").or(effort)
 }
 

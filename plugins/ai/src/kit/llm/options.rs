@@ -198,26 +198,42 @@ impl LlmModel {
 
     /// Renames the fields of OpenAI's format for which the provider has other names, and removes
     /// the hints that it rejects.
-    pub(super) fn adapt_fields(&self, request: &mut JsonFields<'_>, omitted: &mut OmittedFields) {
-        if !ProviderRules::of(self.provider).has_max_completion_tokens {
+    pub(super) fn adapt_fields(
+        &self,
+        format: ApiFormat,
+        request: &mut JsonFields<'_>,
+        omitted: &mut OmittedFields,
+    ) {
+        let rules = ProviderRules::of(self.provider);
+        if !rules.has_max_completion_tokens {
             request.rename("max_completion_tokens", "max_tokens");
         }
         if self.provider == "mistral" {
             request.rename("seed", "random_seed");
             request.rename("dimensions", "output_dimension");
-            for name in ["user", "safety_identifier", "store"] {
-                if request.remove(name).is_some() {
-                    omitted.add(name);
-                }
+        }
+
+        // Unlike Gemini's own API, Vertex AI accepts or ignores all hints.
+        let is_lenient = self.options.vertex().is_some();
+        let hints = rules.rejected_hints.iter().copied().filter(|_| !is_lenient);
+        let is_completion = matches!(format, ApiFormat::Chat | ApiFormat::Completions);
+        let options = (is_completion && !self.has_stream_options()).then_some("stream_options");
+        for name in hints.chain(options) {
+            if request.remove(name).is_some() {
+                omitted.add(name);
             }
         }
+    }
+
+    fn has_stream_options(&self) -> bool {
+        let is_old = self.provider == "azure" && !self.has_azure_api_since("2024-08");
+        !is_old && ProviderRules::of(self.provider).has_stream_options
     }
 
     /// Makes a stream in OpenAI's format end with the usage. Returns false if the provider doesn't
     /// have that option.
     pub(super) fn ask_for_usage(&self, request: &mut JsonFields<'_>) -> bool {
-        let is_old = self.provider == "azure" && !self.has_azure_api_since("2024-08");
-        if is_old || !ProviderRules::of(self.provider).has_stream_options {
+        if !self.has_stream_options() {
             return false;
         }
         let text = request.get("stream_options").unwrap_or("{}").to_owned();

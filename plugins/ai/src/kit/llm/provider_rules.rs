@@ -1,16 +1,18 @@
 //! What each provider requires of a request, beyond its format.
 //!
 //! A conversation may start at one provider and continue at another. So a history that was
-//! converted, or that another target may have written, is adapted to these rules.
+//! converted, or that another target may have written, is adapted to these rules. So is a request
+//! that a client has written for OpenAI, and that goes to a stricter provider.
 
 use std::collections::HashMap;
 
 use troop_json::JsonFields;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::anthropic;
 use super::convert::{shortened_id, substitute_id};
+use super::effort::{EffortWithTools, ModelEfforts};
 use super::json::{Json, object};
+use super::{anthropic, openai};
 
 /// The length of a tool call's ID at Mistral.
 const SHORT_ID: usize = 9;
@@ -34,7 +36,15 @@ pub struct ProviderRules {
     pub has_max_completion_tokens: bool,
     /// Whether it accepts reasoning among the parts of a message's content.
     pub has_thinking_parts: bool,
+    /// The hints of OpenAI's format that it rejects.
+    pub rejected_hints: &'static [&'static str],
+    /// The first entry with a model's name applies. Other models get the client's effort.
+    efforts: &'static [ModelEfforts],
     reasoning: EarlierReasoning,
+    /// Whether it accepts the role `developer` in place of `system`.
+    has_developer_role: bool,
+    /// Whether it accepts the `name` of a message's author.
+    has_author_names: bool,
     /// Whether it rejects the fields that it doesn't know in a message, even if they are null.
     is_strict: bool,
     /// Whether a system message may follow one of the assistant or of a tool.
@@ -64,7 +74,11 @@ const USUAL: ProviderRules = ProviderRules {
     has_stream_options: true,
     has_max_completion_tokens: true,
     has_thinking_parts: false,
+    rejected_hints: &[],
+    efforts: OPENAI_EFFORTS,
     reasoning: EarlierReasoning::Accepted,
+    has_developer_role: true,
+    has_author_names: true,
     is_strict: false,
     has_late_system_messages: true,
     needs_reply_to_results: false,
@@ -72,19 +86,105 @@ const USUAL: ProviderRules = ProviderRules {
     needs_signatures: false,
 };
 
+const LOW_TO_HIGH: &[&str] = &["low", "medium", "high"];
+const MINIMAL_TO_HIGH: &[&str] = &["minimal", "low", "medium", "high"];
+const NONE_TO_HIGH: &[&str] = &["none", "low", "medium", "high"];
+const NONE_TO_XHIGH: &[&str] = &["none", "low", "medium", "high", "xhigh"];
+
+/// Routers put a prefix before these names, as in `openai/gpt-5`, and adapt the effort themselves.
+const OPENAI_EFFORTS: &[ModelEfforts] = &[
+    ModelEfforts::new(&["*gpt-3*", "*gpt-4*", "gpt-5-chat*", "gpt-5.3-chat*"], &[]),
+    ModelEfforts::new(&["gpt-5.1-chat*", "gpt-5.2-chat*"], &["medium"]),
+    ModelEfforts::new(&["o1", "o1-*", "o3", "o3-*", "o4-*"], LOW_TO_HIGH),
+    ModelEfforts::new(&["gpt-5", "gpt-5-*"], MINIMAL_TO_HIGH),
+    ModelEfforts::new(&["gpt-5.1", "gpt-5.1-*"], NONE_TO_HIGH),
+    ModelEfforts::new(&["gpt-5.2*"], NONE_TO_XHIGH),
+    ModelEfforts::new(&["gpt-5.4*", "gpt-5.5*"], NONE_TO_XHIGH)
+        .with_tools(EffortWithTools::MissingOrNone),
+    ModelEfforts::new(&["gpt-5.6*", "gpt-6-sol*", "gpt-6-luna*"], NONE_TO_XHIGH)
+        .with_tools(EffortWithTools::OnlyNone),
+    ModelEfforts::new(&["gpt-6-astra*"], &["low", "medium", "high", "xhigh"]),
+];
+
+const CEREBRAS_EFFORTS: &[ModelEfforts] = &[
+    ModelEfforts::new(&["gpt-oss*"], LOW_TO_HIGH),
+    ModelEfforts::new(&["zai-glm-4*"], &["none"]),
+    ModelEfforts::new(&["*"], &["none", "low", "medium", "high", "max"]),
+];
+
+const COHERE_EFFORTS: &[ModelEfforts] = &[
+    ModelEfforts::new(&["command-r*", "command-a-03*", "c4ai-*"], &[]),
+    ModelEfforts::new(&["*"], &["none", "high"]),
+];
+
+/// Vertex AI puts `google/` before these names.
+const GEMINI_EFFORTS: &[ModelEfforts] = &[
+    ModelEfforts::new(&["*gemini-2.0*"], &[]),
+    ModelEfforts::new(&["*gemini-2.5-flash*"], NONE_TO_HIGH),
+    ModelEfforts::new(&["*gemini-3-pro*"], &["low", "high"]),
+    ModelEfforts::new(&["*gemini-2.5-pro*", "*gemini-3.1-pro*"], LOW_TO_HIGH),
+    ModelEfforts::new(&["*gemini-3*"], MINIMAL_TO_HIGH),
+];
+
+const MISTRAL_EFFORTS: &[ModelEfforts] = &[
+    ModelEfforts::new(
+        &[
+            "codestral*",
+            "devstral*",
+            "magistral*",
+            "ministral*",
+            "mistral-large*",
+            "mistral-medium-25*",
+            "mistral-small-25*",
+            "open-*",
+            "pixtral*",
+        ],
+        &[],
+    ),
+    ModelEfforts::new(&["*"], &["none", "high"]),
+];
+
+const XAI_EFFORTS: &[ModelEfforts] = &[
+    ModelEfforts::new(
+        &["grok-4", "grok-4-*", "grok-4.20-0309*", "grok-build*"],
+        &[],
+    ),
+    ModelEfforts::new(&["grok-4.3*"], NONE_TO_HIGH),
+];
+
 impl ProviderRules {
     pub fn of(provider: &str) -> Self {
         match provider {
             "anthropic" | "llama2" | "ollama" | "vllm" => Self {
                 max_tool_name: None,
+                efforts: &[],
                 ..USUAL
             },
             "cerebras" => Self {
+                rejected_hints: &[
+                    "metadata",
+                    "prompt_cache_options",
+                    "prompt_cache_retention",
+                    "safety_identifier",
+                    "store",
+                    "verbosity",
+                ],
+                efforts: CEREBRAS_EFFORTS,
                 reasoning: EarlierReasoning::Renamed,
                 is_strict: true,
                 ..USUAL
             },
-            "cohere" | "databricks" => Self {
+            "cohere" => Self {
+                has_stream_options: false,
+                has_max_completion_tokens: false,
+                efforts: COHERE_EFFORTS,
+                ..USUAL
+            },
+            "dashscope" => Self {
+                has_developer_role: false,
+                ..USUAL
+            },
+            "databricks" => Self {
                 has_stream_options: false,
                 has_max_completion_tokens: false,
                 ..USUAL
@@ -92,9 +192,23 @@ impl ProviderRules {
             "deepseek" => Self {
                 has_max_completion_tokens: false,
                 reasoning: EarlierReasoning::RequiredWithCalls,
+                has_developer_role: false,
                 ..USUAL
             },
             "gemini" => Self {
+                rejected_hints: &[
+                    "frequency_penalty",
+                    "metadata",
+                    "prediction",
+                    "prompt_cache_key",
+                    "prompt_cache_options",
+                    "prompt_cache_retention",
+                    "safety_identifier",
+                    "seed",
+                    "store",
+                    "verbosity",
+                ],
+                efforts: GEMINI_EFFORTS,
                 needs_signatures: true,
                 ..USUAL
             },
@@ -106,35 +220,64 @@ impl ProviderRules {
                 has_stream_options: false,
                 has_max_completion_tokens: false,
                 has_thinking_parts: true,
+                rejected_hints: &[
+                    "user",
+                    "safety_identifier",
+                    "store",
+                    "prompt_cache_options",
+                    "prompt_cache_retention",
+                    "verbosity",
+                ],
+                efforts: MISTRAL_EFFORTS,
                 reasoning: EarlierReasoning::Rejected,
+                has_developer_role: false,
+                has_author_names: false,
                 is_strict: true,
                 has_late_system_messages: false,
                 needs_reply_to_results: true,
                 needs_short_ids: true,
                 ..USUAL
             },
+            "xai" => Self {
+                efforts: XAI_EFFORTS,
+                ..USUAL
+            },
             _ => USUAL,
         }
+    }
+
+    /// `None` if it isn't known which efforts the model accepts.
+    pub fn efforts_of(&self, model: &str) -> Option<&'static ModelEfforts> {
+        self.efforts.iter().find(|entry| entry.applies_to(model))
     }
 
     /// Whether it may reject a history that OpenAI accepts.
     pub fn restricts_history(&self) -> bool {
         self.reasoning != EarlierReasoning::Accepted
+            || !self.has_developer_role
+            || !self.has_author_names
             || self.is_strict
             || self.needs_short_ids
             || self.needs_signatures
     }
 
-    /// Adapts the messages of a chat in OpenAI's format.
-    pub fn adapt_history(&self, request: &mut JsonFields<'_>) {
+    /// Adapts the messages of a chat in OpenAI's format. `may_be_foreign` says whether another
+    /// provider may have made its tool calls. A provider's own IDs can be longer than OpenAI's.
+    pub fn adapt_history(&self, request: &mut JsonFields<'_>, may_be_foreign: bool) {
+        let replaces_ids = may_be_foreign || self.needs_short_ids;
         edit_messages(request, |messages| {
             let (mut is_changed, mut follows_model) = (false, false);
             for message in messages.iter_mut() {
                 is_changed |= self.adapt_reasoning(message);
                 is_changed |= self.is_strict && remove_extensions(message);
-                is_changed |= replace_ids(message, |id| self.call_id(id));
+                is_changed |= !self.has_author_names && move_author_to_text(message);
+                is_changed |= replaces_ids && replace_ids(message, |id| self.call_id(id));
                 is_changed |= self.needs_signatures && mark_unsigned_call(message);
 
+                if !self.has_developer_role && message["role"].is("developer") {
+                    set(message, "role", "system");
+                    is_changed = true;
+                }
                 if !self.has_late_system_messages && follows_model && message["role"].is("system") {
                     set(message, "role", "user");
                     is_changed = true;
@@ -182,6 +325,28 @@ impl ProviderRules {
     }
 }
 
+/// Puts the name of a message's author before its text. Returns whether the message had one.
+fn move_author_to_text(message: &mut Json) -> bool {
+    // The name in a result is that of the tool.
+    if message["role"].is("tool") {
+        return false;
+    }
+    let Some(author) = openai::take_author(message) else {
+        return false;
+    };
+
+    let content = match message.take("content") {
+        Json::Text(text) => format!("{author}\n{text}").into(),
+        Json::List(mut parts) => {
+            parts.insert(0, openai::text_part(author));
+            Json::List(parts)
+        }
+        _ => Json::from(author),
+    };
+    set(message, "content", content);
+    remove_fields(message, |name, _| name == "name")
+}
+
 /// Adds a message of the assistant wherever the user's follows the result of a tool, as it does
 /// when an agent adds a reminder or is interrupted. Returns whether there was such a place.
 fn reply_to_results(messages: &mut Vec<Json>) -> bool {
@@ -202,20 +367,27 @@ pub fn move_thinking_parts(request: &mut JsonFields<'_>) {
     edit_messages(request, |messages| {
         let mut is_changed = false;
         for message in messages {
-            let parts = message["content"].list();
-            if !parts.iter().any(is_thinking) {
-                continue;
+            if message["content"].list().iter().any(is_thinking) {
+                join_parts(message);
+                is_changed = true;
             }
-
-            let thoughts = parts.iter().flat_map(|part| part["thinking"].list());
-            let reasoning: String = thoughts.map(|thought| thought["text"].text()).collect();
-            let text: String = parts.iter().map(|part| part["text"].text()).collect();
-            set(message, "content", text);
-            set(message, "reasoning_content", reasoning);
-            is_changed = true;
         }
         is_changed
     });
+}
+
+/// Joins the parts of a message or a delta: texts in `content`, and Mistral's thinking in
+/// `reasoning_content`.
+pub(super) fn join_parts(message: &mut Json) {
+    let parts = message["content"].list();
+    let thoughts = parts.iter().flat_map(|part| part["thinking"].list());
+    let reasoning: String = thoughts.map(|thought| thought["text"].text()).collect();
+    let text: String = parts.iter().map(|part| part["text"].text()).collect();
+
+    set(message, "content", text);
+    if !reasoning.is_empty() {
+        set(message, "reasoning_content", reasoning);
+    }
 }
 
 /// Adapts the messages of a request in Anthropic's format. Claude rejects reasoning that it hasn't
@@ -332,12 +504,12 @@ fn edit_messages(request: &mut JsonFields<'_>, edit: impl FnOnce(&mut Vec<Json>)
     }
 }
 
-fn set(parent: &mut Json, name: &str, value: impl Into<Json>) {
+pub(super) fn set(parent: &mut Json, name: &str, value: impl Into<Json>) {
     *parent = std::mem::take(parent).with(name, value);
 }
 
 /// Returns whether the object had any such field.
-fn remove_fields(parent: &mut Json, is_removed: impl Fn(&str, &Json) -> bool) -> bool {
+pub(super) fn remove_fields(parent: &mut Json, is_removed: impl Fn(&str, &Json) -> bool) -> bool {
     let Json::Object(fields) = parent else {
         return false;
     };

@@ -19,7 +19,6 @@ use super::config::LlmLoggingConfig;
 use super::conversation::{AccountHash, account_hash};
 use super::convert::ApiFormat;
 use super::endpoint::{ModelEndpoint, ModelOperation};
-use super::errors;
 use super::hints::OmittedFields;
 use super::json::Json;
 use super::login::CloudLogin;
@@ -29,6 +28,7 @@ use super::request::ModelRequest;
 use super::template::{is_template, placeholders};
 use super::tokens::{MAX_TOKENS, TokenMeter, Tokens};
 use super::tool_names::ToolNames;
+use super::{effort, errors};
 
 /// Maximum length of a model's name, in bytes. Bedrock's ARNs can be this long.
 const MAX_NAME: usize = 2048;
@@ -393,12 +393,10 @@ impl ModelTarget {
 
     /// Whether the request may have a history that the provider would reject.
     fn adapts_history(&self, request: &ModelRequest) -> bool {
-        let is_restricted = self.rules.restricts_history();
+        // A conversion already follows OpenAI's rules.
+        let may_break_usual_rules = request.has_mixed_providers && !self.converts(request);
         self.provider == ApiFormat::Chat
-            && match self.converts(request) {
-                true => is_restricted,
-                false => request.has_mixed_providers || (is_restricted && request.is_balanced),
-            }
+            && (may_break_usual_rules || self.rules.restricts_history())
     }
 
     /// Adapts the reasoning that other targets may have written. The request is still in the
@@ -462,6 +460,7 @@ impl ModelTarget {
         let converted: String;
         let omitted = &mut prepared.omitted;
         let mut body = self.configured(request, name, omitted)?;
+        let effort_field = effort::client_field(&body);
         if matches!(self.provider, ApiFormat::Messages | ApiFormat::Converse) {
             LlmModel::omit_rejected_effort(name, &mut body, omitted);
         }
@@ -482,9 +481,16 @@ impl ModelTarget {
             }
         }
 
-        self.model.adapt_fields(&mut body, omitted);
+        self.model.adapt_fields(self.provider, &mut body, omitted);
+        if self.provider == ApiFormat::Chat
+            && let Some(efforts) = self.rules.efforts_of(&prepared.model)
+            && efforts.adapt(&mut body)
+        {
+            omitted.add(effort_field);
+        }
         if self.adapts_history(request) {
-            self.rules.adapt_history(&mut body);
+            let may_be_foreign = request.is_balanced || self.converts(request);
+            self.rules.adapt_history(&mut body, may_be_foreign);
         }
         if request.streams
             && (needs_usage || self.converts(request))

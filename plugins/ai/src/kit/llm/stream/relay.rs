@@ -7,6 +7,7 @@ use troop_http::sse::{EventDecoder, StreamPart};
 use troop_json::Parsed;
 
 use super::frames::{FrameDecoder, InvalidFrame};
+use super::repair::ChatRepair;
 use super::scan::scan;
 use super::writer::StreamWriter;
 use crate::kit::llm::answer::{Answer, FinishReason};
@@ -78,6 +79,7 @@ pub struct StreamProgress {
     is_unread: bool,
     passed_events: u64,
     writer: Option<StreamWriter>,
+    repair: ChatRepair,
 }
 
 impl StreamRelay {
@@ -103,6 +105,7 @@ impl StreamRelay {
                 is_unread: false,
                 passed_events: 0,
                 writer: None,
+                repair: ChatRepair::default(),
             },
         }
     }
@@ -137,15 +140,16 @@ impl StreamRelay {
         while let (is_continued, Some(part)) =
             (self.is_within_event(), self.events.decode(&mut input))
         {
-            let fate = self.progress.inspect(part);
-            let sealed = match (&mut self.sealer, part) {
+            let (fate, repaired) = self.progress.inspect(part);
+            let edited = match (&mut self.sealer, part) {
                 (Some(sealer), StreamPart::Event(event)) => sealer.seal_event(event.raw()),
                 (Some(sealer), StreamPart::Oversized(bytes)) => {
                     sealer.seal_large_event(bytes, is_continued)
                 }
                 (None, _) => None,
-            };
-            if fate == EventFate::Sent && sealed.is_none() && copy.is_none() && self.held.is_empty()
+            }
+            .or(repaired);
+            if fate == EventFate::Sent && edited.is_none() && copy.is_none() && self.held.is_empty()
             {
                 unchanged += part.raw().len();
                 continue;
@@ -153,13 +157,13 @@ impl StreamRelay {
 
             let copy = copy.get_or_insert_with(|| chunk[..unchanged].to_vec());
             copy.append(&mut self.held);
-            match (fate, sealed) {
-                (EventFate::Sent, Some(sealed)) if copy.is_empty() => *copy = sealed,
-                (EventFate::Sent, sealed) => {
-                    copy.extend_from_slice(sealed.as_deref().unwrap_or(part.raw()))
+            match (fate, edited) {
+                (EventFate::Sent, Some(edited)) if copy.is_empty() => *copy = edited,
+                (EventFate::Sent, edited) => {
+                    copy.extend_from_slice(edited.as_deref().unwrap_or(part.raw()))
                 }
-                (EventFate::Held, sealed) => {
-                    self.held = sealed.unwrap_or_else(|| part.raw().to_vec())
+                (EventFate::Held, edited) => {
+                    self.held = edited.unwrap_or_else(|| part.raw().to_vec())
                 }
                 (EventFate::Dropped, _) => {}
             }
@@ -233,11 +237,12 @@ impl StreamProgress {
         self.options.provider != self.options.client
     }
 
-    /// Looks at a part of a stream that isn't converted.
-    fn inspect(&mut self, part: StreamPart<'_>) -> EventFate {
+    /// Looks at a part of a stream that isn't converted. Also returns the event that replaces it,
+    /// if it had to be repaired.
+    fn inspect(&mut self, part: StreamPart<'_>) -> (EventFate, Option<Vec<u8>>) {
         self.is_unread = matches!(part, StreamPart::Oversized(_));
         let (StreamPart::Event(event), true) = (part, self.is_open()) else {
-            return EventFate::Sent;
+            return (EventFate::Sent, None);
         };
 
         self.passed_events += 1;
@@ -247,13 +252,21 @@ impl StreamProgress {
             self.state = StreamState::Ended;
         }
         if !found.is_notable && self.text.is_none() {
-            return EventFate::Sent;
+            return (EventFate::Sent, None);
         }
+        let Some(mut data) = event.data().and_then(Json::parse) else {
+            return (EventFate::Sent, None);
+        };
+        let fate = self.inspect_parsed(&data);
 
-        match event.data().and_then(Json::parse) {
-            Some(event) => self.inspect_parsed(&event),
-            None => EventFate::Sent,
+        // With `preserve`, the client expects the provider's own format.
+        let is_chat = self.options.client == ApiFormat::Chat && self.options.has_known_end;
+        if !is_chat || !self.repair.repair(&mut data.tree) {
+            return (fate, None);
         }
+        let mut repaired = Vec::new();
+        event.write_with_data(data.tree.to_string().as_bytes(), &mut repaired);
+        (fate, Some(repaired))
     }
 
     fn inspect_parsed(&mut self, event: &Json) -> EventFate {

@@ -23,7 +23,7 @@ const USAGES: [&[u8]; 3] = [b"\"usage", b"\"response", b"\"usageMetadata"];
 pub struct EventScan {
     /// The size of the generated text, with its escapes.
     pub text_bytes: u64,
-    /// Whether the event may have usage, an error or the end of the answer.
+    /// Whether the event may have usage, an error, the end of the answer, or something to repair.
     pub is_notable: bool,
 }
 
@@ -56,6 +56,10 @@ pub fn scan(json: &[u8]) -> EventScan {
             (Some(b'e'), Some(b'"')) if name.ends_with(b"\"type") => {
                 is_notable |= value.starts_with(b"\"message_") || value.starts_with(b"\"error\"");
                 repeats_text |= value.starts_with(b"\"response.");
+            }
+            (Some(b'e'), Some(b'"')) => is_notable |= name.ends_with(b"\"role"),
+            (Some(b's' | b't'), Some(b'[')) if !value.starts_with(b"[]") => {
+                is_notable |= name.ends_with(b"\"tool_calls") || name.ends_with(b"\"content");
             }
             (Some(b'e' | b'a'), Some(b'{')) => {
                 is_notable |= USAGES.iter().any(|end| name.ends_with(end));
@@ -120,6 +124,10 @@ mod tests {
             (r#"{"x_groq":{"usage":{}}}"#, 0, true),
             (r#"{"type":"message_stop"}"#, 0, true),
             (r#"{"error":"failed"}"#, 0, true),
+            (r#"{"delta":{"role":"assistant"}}"#, 0, true),
+            (r#"{"delta":{"tool_calls":[{"index":0}]}}"#, 0, true),
+            (r#"{"delta":{"role":null,"tool_calls":[]}}"#, 0, false),
+            (r#"{"delta":{"content":[{"text":"a"}]}}"#, 1, true),
             ("[DONE]", 0, false),
             (r#"data: {"delta" : {"text" : "a"}}"#, 1, false),
         ] {

@@ -336,3 +336,50 @@ fn arguments_after_the_end_of_their_block_are_an_error() {
         assert_eq!(relay.progress.state, state);
     }
 }
+
+#[test]
+fn a_repaired_stream_needs_no_other_repair() {
+    let events = [
+        json!({"role": "assistant", "tool_calls": [{"id": "a", "function": {"name": "f"}}]}),
+        json!({"role": "assistant", "tool_calls": [{"index": 7, "function": {"name": "g"}}]}),
+        json!({"tool_calls": [{"id": "a", "type": null, "function": {"arguments": {"b": 1}}}]}),
+        json!({"content": [{"type": "thinking", "thinking": [{"text": "Hm"}]}]}),
+    ];
+    let events = events.map(|delta| String::from_utf8_lossy(&chat_event(&delta)).into_owned());
+    let stream = format!("{}data: [DONE]\n\n", events.concat());
+    let repaired = |stream: &[u8], size: usize| {
+        let mut relay = relay_between(ApiFormat::Chat, ApiFormat::Chat);
+        let out = relayed(&mut relay, stream, size);
+        (relay.progress.state == StreamState::Ended).then_some(out)
+    };
+
+    assert_ne!(
+        repaired(stream.as_bytes(), 9).expect("an end"),
+        stream.as_bytes()
+    );
+    for damaged in mutations(&[&stream], 500) {
+        let Some(once) = repaired(&damaged, 9) else {
+            continue;
+        };
+        let twice = repaired(&once, 1000).expect("an end");
+        assert_eq!(
+            String::from_utf8_lossy(&twice),
+            String::from_utf8_lossy(&once)
+        );
+    }
+}
+
+#[test]
+fn each_answer_numbers_its_own_calls() {
+    let mut relay = relay_between(ApiFormat::Chat, ApiFormat::Chat);
+    for (choice, id, expected) in [(0, "a", 0), (1, "b", 0), (0, "c", 1)] {
+        let delta = json!({"tool_calls": [{"id": id, "function": {"name": "f"}}]});
+        let event = json!({"choices": [{"index": choice, "delta": delta}]});
+        let sent = relay.push(format!("data: {event}\n\n").into());
+        let sent: Value = serde_json::from_slice(&sent[b"data: ".len()..]).expect("JSON");
+        assert_eq!(
+            sent["choices"][0]["delta"]["tool_calls"][0]["index"],
+            expected
+        );
+    }
+}

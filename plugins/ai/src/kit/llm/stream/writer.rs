@@ -17,7 +17,7 @@ use crate::kit::llm::json::{Json, object};
 use crate::kit::llm::tokens::Tokens;
 
 /// Maximum number of tool calls in a stream.
-const MAX_CALLS: usize = 1024;
+pub(super) const MAX_CALLS: usize = 1024;
 /// Maximum size of what waits for the end of a call's arguments, in bytes.
 const MAX_WAITING: usize = 4 << 20;
 
@@ -196,12 +196,8 @@ impl StreamWriter {
 
     /// Takes the start of a call, or a piece of its arguments.
     fn add_to_call(&mut self, piece: ToolCall, out: &mut Vec<u8>) -> Result<(), &'static str> {
-        // some servers repeat ID and name in each piece, and others give all calls one index
-        let known = self.calls.iter().rposition(|StreamedCall { call, .. }| {
-            call.index == piece.index
-                && (piece.name.is_empty() || (!piece.id.is_empty() && call.id == piece.id))
-        });
-
+        let mut started = self.calls.iter();
+        let known = started.rposition(|started| piece.continues(&started.call));
         let Some(at) = known else {
             if self.calls.len() == MAX_CALLS {
                 return Err("the answer has more than 1024 tool calls");
