@@ -282,6 +282,11 @@ fn plugins_have_the_defaults_of_kong() {
                 assert_eq!(default, 8_388_608, "{}", plugin.name);
                 continue;
             }
+            // Kong's `legacy` turns empty arrays into objects.
+            if (plugin.name, name.as_str()) == ("aws-lambda", "empty_arrays_mode") {
+                assert_eq!(default, "correct");
+                continue;
+            }
             // such as a random key
             let is_generated = field.is_some_and(|field| field.auto);
             let is_shorthand = record

@@ -100,6 +100,39 @@ fn functions_respond_to_requests() {
     assert_eq!(access_key(&aws), "own");
 }
 
+/// Calls a function that returns this response, without proxy integration.
+fn call_plain_function(result: fn() -> Response, mut config: serde_json::Value) -> Response {
+    config["aws_key"] = "own".into();
+    config["aws_secret"] = "secret".into();
+    config["is_proxy_integration"] = false.into();
+    let aws = Upstream::respond(move |_| result());
+    node(&aws, &[], config).proxy.get("/")
+}
+
+#[test]
+fn the_error_of_a_function_only_reaches_clients_with_a_configured_status() {
+    const ERROR: &str = r#"{"errorType":"KeyError","stackTrace":["app.py"]}"#;
+    let failures: [fn() -> Response; 2] = [
+        || Response::ok(ERROR).with("X-Amz-Function-Error", "Unhandled"),
+        || Response::ok(ERROR).with("X-Amz-Function-Error", "Handled"),
+    ];
+    for failure in failures {
+        let hidden = call_plain_function(failure, json!({}));
+        assert_eq!(hidden.expect(502)["message"], "Bad Gateway");
+
+        let shown = call_plain_function(failure, json!({"unhandled_status": 200}));
+        assert_eq!(shown.expect(200)["stackTrace"], json!(["app.py"]));
+    }
+}
+
+#[test]
+fn an_empty_array_in_a_result_stays_one() {
+    let result = || Response::ok(r#"{"items":[]}"#);
+    let items = |config| call_plain_function(result, config).expect(200)["items"].clone();
+    assert_eq!(items(json!({})), json!([]));
+    assert_eq!(items(json!({"empty_arrays_mode": "legacy"})), json!({}));
+}
+
 #[test]
 fn credentials_of_an_instance_are_remembered() {
     let aws = Upstream::respond(aws);

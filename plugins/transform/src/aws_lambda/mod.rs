@@ -57,11 +57,11 @@
 //! |---|---|
 //! | 200 | The function's result |
 //! | 202, 204 | With `invocation_type` `Event` and `DryRun` |
-//! | `unhandled_status` | The function has failed |
+//! | `unhandled_status` | The function has failed. The body is its error, with the stack trace. |
 //! | 401 | An `OPTIONS` request has skipped authentication, and may not reach the function |
 //! | 413 | The request's body is over 1 MiB by default, or 6 MiB without `skip_large_bodies` |
 //! | 500 | The function can't be called. The reason is in the log. |
-//! | 502 | The function's result is not valid for `is_proxy_integration` |
+//! | 502 | The function has failed, or its result is not valid for `is_proxy_integration` |
 
 mod event;
 mod output;
@@ -150,7 +150,8 @@ pub struct Config {
     /// Connects without TLS.
     #[field(optional, default = false)]
     disable_https: bool,
-    /// Status if the function has failed. Unset: 200.
+    /// Status with which clients get the error of a failed function, including its stack trace.
+    /// Unset: they get 502 without it. It has no effect with `is_proxy_integration`.
     #[field(between(100, 999), final_status)]
     unhandled_status: Option<u16>,
     /// Adds the method to the event.
@@ -189,7 +190,7 @@ pub struct Config {
     #[field(default = "v1", one_of(&["v1", "v2"]))]
     aws_imds_protocol_version: String,
     /// `legacy` replaces empty arrays in the function's result with empty objects.
-    #[field(default = "legacy", one_of(&["legacy", "correct"]))]
+    #[field(default = "correct", one_of(&["legacy", "correct"]))]
     empty_arrays_mode: String,
     /// Verifies the certificate of the Lambda service. Unset: yes.
     #[field(extension)]
@@ -372,11 +373,13 @@ impl AwsLambda {
         log_result(x, &headers);
         // for the gateway, not for the client
         headers.remove("x-amz-log-result");
+        let has_failed = headers.contains("x-amz-function-error");
+
         // other types of invocations have no result
         if self.config.is_proxy_integration && self.config.invocation_type == "RequestResponse" {
             let version = self.config.awsgateway_compatible_payload_version.as_deref();
             // the result of a failed function is its stack trace
-            let infers = version == Some("2.0") && !headers.contains("x-amz-function-error");
+            let infers = version == Some("2.0") && !has_failed;
             return match FunctionOutput::parse(&body, infers) {
                 Ok(output) => {
                     // for HEAD, unless the function sets it; AWS's value covers the whole result
@@ -390,8 +393,12 @@ impl AwsLambda {
                 }
             };
         }
-        let is_unhandled = headers.get("x-amz-function-error") == Some(b"Unhandled");
-        let unhandled = self.config.unhandled_status.filter(|_| is_unhandled);
+
+        let status = match self.config.unhandled_status {
+            _ if !has_failed => status,
+            Some(configured) => configured,
+            None => return hide_failure(x, &body),
+        };
         let body = if self.config.empty_arrays_mode == "legacy" {
             without_empty_arrays(&body)
         } else {
@@ -399,7 +406,7 @@ impl AwsLambda {
         };
         // for HEAD: the body may have changed
         headers.set("Content-Length", body.len().to_string());
-        cloud_functions::respond(x, unhandled.unwrap_or(status), headers, body)
+        cloud_functions::respond(x, status, headers, body)
     }
 
     /// The response if the Lambda service has rejected the call. What it says about the account is
@@ -420,6 +427,19 @@ impl AwsLambda {
         }
         Reply::status(500)
     }
+}
+
+/// The response if the function has failed. Its message and stack trace can have secrets, so only
+/// the type of the error is logged.
+fn hide_failure(x: &Exchange, result: &[u8]) -> Reply {
+    let error: Value = json_value::parse(result).unwrap_or_default();
+    tracing::error!(
+        plugin = AwsLambda::NAME,
+        request_id = x.request_id.as_str(),
+        error_type = error["errorType"].as_str(),
+        "a function has failed"
+    );
+    Reply::error(502, "Bad Gateway").because("the function has failed")
 }
 
 /// Writes the end of the function's log to that of the gateway.

@@ -246,7 +246,8 @@ fn responses_to_head_have_the_length_of_the_body() {
         (true, own, "7"),
         (false, "[ ]", "2"),
     ] {
-        let lambda = lambda(json!({"is_proxy_integration": is_proxy}));
+        let lambda =
+            lambda(json!({"is_proxy_integration": is_proxy, "empty_arrays_mode": "legacy"}));
         let (mut x, mut headers) = (exchange("HEAD", "/", &[]), Headers::new());
         headers.append("Content-Length", result.len().to_string());
         let reply = lambda.respond(&mut x, 200, headers, Bytes::from(result));
@@ -262,12 +263,12 @@ fn clients_get_the_result() {
         ("Content-Type", "application/json"),
     ];
     let (status, body, headers) = response(json!({}), &log, r#"{"a":[]}"#);
-    assert_eq!((status, body.as_str()), (200, r#"{"a":{}}"#));
+    assert_eq!((status, body.as_str()), (200, r#"{"a":[]}"#));
     assert!(!headers.contains("x-amz-log-result"));
-    let correct = json!({"empty_arrays_mode": "correct"});
-    assert_eq!(response(correct, &[], r#"{"a":[]}"#).1, r#"{"a":[]}"#);
+    let legacy = json!({"empty_arrays_mode": "legacy"});
+    assert_eq!(response(legacy, &[], r#"{"a":[]}"#).1, r#"{"a":{}}"#);
     let unhandled = [("X-Amz-Function-Error", "Unhandled")];
-    assert_eq!(response(json!({}), &unhandled, "{}").0, 200);
+    assert_eq!(response(json!({}), &unhandled, "{}").0, 502);
     assert_eq!(
         response(json!({"unhandled_status": 412}), &unhandled, "{}").0,
         412
