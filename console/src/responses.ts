@@ -955,6 +955,8 @@ export type Quota = {
   /** In seconds */
   window: number;
   limit: number;
+  /** The name of a limit of response-ratelimiting */
+  unit?: string;
   /** Null if the counter is unavailable */
   used: number | null;
   /** Seconds until the window ends */

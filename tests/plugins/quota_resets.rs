@@ -1,7 +1,8 @@
 //! A reset of a consumer's quotas applies to each kind of limit, and to no other consumer.
 
 use serde_json::{Value, json};
-use support::{Node, Response, Upstream};
+use support::redis::RedisServer;
+use support::{Node, Response, Upstream, wait_for};
 
 const YEAR: u64 = 31_536_000;
 
@@ -82,4 +83,44 @@ fn a_reset_lets_only_its_consumer_through_again() {
             node.admin.delete(&format!("/plugins/{id}")).expect(204);
         }
     }
+}
+
+/// Exhausts one of two limits on the costs of responses, and reads both.
+fn assert_costs_are_listed(mut config: Value) {
+    let upstream = Upstream::respond(|_| Response::ok("").with("X-Kong-Limit", "video=2, sms=1"));
+    let node = Node::with_route_to(&upstream, &[]);
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    node.add_plugin("key-auth", json!({"anonymous": "anna"}));
+    config["limits"] = json!({"video": {"year": 2}, "sms": {"year": 5}});
+    config["block_on_first_violation"] = true.into();
+    node.add_plugin("response-ratelimiting", config);
+
+    assert_eq!(node.proxy.get("/").status, 200);
+    wait_for("the costs are listed", || {
+        let quotas = node.admin.get("/consumers/anna/quotas").expect(200);
+        let windows = quotas["data"].as_array().into_iter().flatten();
+        let found = windows.map(|each| json!([each["unit"], each["used"], each["limit"]]));
+        found.collect::<Value>() == json!([["sms", 1.0, 5.0], ["video", 2.0, 2.0]])
+    });
+
+    let rejected = node.proxy.get("/");
+    assert_eq!(rejected.status, 429);
+    let seconds = rejected.header("Retry-After").expect("a header");
+    let seconds: u64 = seconds.parse().expect("a number");
+    assert!((1..=YEAR + 86_400).contains(&seconds), "{seconds}");
+}
+
+#[test]
+fn the_costs_of_responses_are_listed_by_the_name_of_their_limit() {
+    for policy in ["local", "cluster"] {
+        assert_costs_are_listed(json!({"policy": policy}));
+    }
+}
+
+#[test]
+#[ignore = "needs redis"]
+fn the_costs_of_responses_are_listed_from_redis() {
+    let server = RedisServer::start();
+    let redis = json!({"host": "127.0.0.1", "port": server.port});
+    assert_costs_are_listed(json!({"policy": "redis", "redis": redis}));
 }

@@ -149,6 +149,11 @@ fn quota_line(quota: &Value) -> Vec<String> {
         number.map_or_else(|| "?".to_owned(), |number| number.to_string())
     });
 
+    let limit = match quota["unit"].as_str() {
+        Some(unit) => format!("{limit} {unit}"),
+        None => limit,
+    };
+
     let reset = quota["reset"].as_u64().unwrap_or_default();
     let place = named("route").or_else(|| named("service"));
     vec![
@@ -160,12 +165,15 @@ fn quota_line(quota: &Value) -> Vec<String> {
     ]
 }
 
-/// `month` or `30 days`. Only `rate-limiting` follows the calendar.
+/// `month` or `30 days`. Only two plugins follow the calendar.
 fn window_of(quota: &Value) -> String {
     let seconds = quota["window"].as_u64().unwrap_or_default();
+    let plugin = quota["plugin"]["name"].as_str();
+    let follows_calendar = matches!(plugin, Some("rate-limiting" | "response-ratelimiting"));
+
     let mut periods = Period::ALL.into_iter();
     match periods.find(|period| period.seconds() == seconds) {
-        Some(period) if quota["plugin"]["name"] == "rate-limiting" => period.name().to_owned(),
+        Some(period) if follows_calendar => period.name().to_owned(),
         _ => window_length(seconds),
     }
 }

@@ -22,7 +22,7 @@ use troop_authority::{ChangeOrigin, ChangeSource};
 use troop_catalog::{Catalog, Change, RowKey};
 use troop_model::{Consumer, PluginRow, Route, Service};
 use troop_plugin::quotas::{self, CountedConsumer, QuotaReader, QuotaUse};
-use troop_plugin::{ConfigView, Instance, entities};
+use troop_plugin::{ConfigView, Instance, entities, registry};
 use troop_runtime::services::counters::Moment;
 use troop_snapshot::Snapshot;
 use uuid::Uuid;
@@ -186,8 +186,15 @@ fn describe(
         Some(json!({"id": id, "name": name}))
     };
 
+    let descriptor = registry::plugin(&row.name);
+    let units = descriptor.map(|plugin| plugin.properties.quota_units(&row.config));
+    let mut units = units.into_iter().flatten();
+
     let entries = windows.iter().map(|window| {
         let mut entry = json!(window);
+        if let Some(unit) = units.next() {
+            entry["unit"] = unit.into();
+        }
         entry["plugin"] = json!({"id": plugin, "name": row.name});
         entry["route"] = json!(reference(Route::entity().name, row.route));
         entry["service"] = json!(reference(Service::entity().name, row.service));

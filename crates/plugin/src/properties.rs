@@ -23,6 +23,7 @@ pub struct PluginProperties {
     /// Only budgets for language models have this.
     limits_cost: Option<fn(&Value) -> bool>,
     quota_reader: Option<QuotaReader>,
+    quota_units: Option<fn(&Value) -> Vec<&str>>,
     seals_with_id: bool,
     serves_mcp: bool,
     serves_metrics: bool,
@@ -55,6 +56,7 @@ impl PluginProperties {
             models: None,
             limits_cost: None,
             quota_reader: None,
+            quota_units: None,
             seals_with_id: false,
             serves_mcp: false,
             serves_metrics: false,
@@ -86,6 +88,7 @@ impl PluginProperties {
     /// The valid configurations for which `rejects` is true keep clients out. They get another turn
     /// before the first plugin that isn't [passive](Self::passive). So the plugin must have no
     /// other phase than `access`, and that must be safe to run twice.
+    /// [`EarlyTurn`](crate::early_turn::EarlyTurn) tells the turns apart.
     pub const fn rejecting_early(mut self, rejects: fn(&Value) -> bool) -> Self {
         self.rejects_early = Some(rejects);
         self
@@ -159,6 +162,14 @@ impl PluginProperties {
     #[doc(hidden)]
     pub const fn with_quotas(mut self, reader: QuotaReader) -> Self {
         self.quota_reader = Some(reader);
+        self
+    }
+
+    /// For bundled rate limits that count something other than requests. `units` names what each
+    /// window of a valid configuration counts, in the order of [`Self::with_quotas`].
+    #[doc(hidden)]
+    pub const fn with_quota_units(mut self, units: fn(&Value) -> Vec<&str>) -> Self {
+        self.quota_units = Some(units);
         self
     }
 
@@ -257,6 +268,13 @@ impl PluginProperties {
     #[doc(hidden)]
     pub fn quota_reader(&self) -> Option<QuotaReader> {
         self.quota_reader
+    }
+
+    /// See [`Self::with_quota_units`].
+    #[doc(hidden)]
+    pub fn quota_units<'a>(&self, config: &'a Value) -> Vec<&'a str> {
+        let units = self.quota_units;
+        units.map(|units| units(config)).unwrap_or_default()
     }
 
     /// See [`Self::serving_mcp`].

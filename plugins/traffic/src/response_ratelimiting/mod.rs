@@ -28,7 +28,8 @@
 //! cost adds to what is left.
 //!
 //! Clients see the limit in `X-RateLimit-Limit-video-day` and `X-RateLimit-Remaining-video-day`.
-//! The upstream gets `X-RateLimit-Remaining-video`.
+//! The upstream gets `X-RateLimit-Remaining-video`. Operators can
+//! [read and reset a consumer's usage](../reference/traffic.md#quotas).
 //!
 //! # Policies
 //! | `policy` | Counters |
@@ -50,8 +51,11 @@
 //! # Responses
 //! | Status | Reason |
 //! |---|---|
-//! | 429 | The limit is reached |
+//! | 429 | The limit is reached. `Retry-After` says for how many seconds. |
 //! | 500 | The counters are unavailable and `fault_tolerant` is `false` |
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +64,7 @@ use ::redis::Pipeline;
 use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::Value;
-use troop_http::Body;
+use troop_http::{Body, Headers};
 use troop_kit::limits::shared::{ClusterLimits, OwnerTimeout};
 use troop_kit::limits::store::CounterStore;
 use troop_kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
@@ -69,11 +73,18 @@ use troop_model::grouped;
 use troop_plugin::exchange::ResponseSource;
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::listing::Listing;
-use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState};
+use troop_plugin::properties::PluginProperties;
+use troop_plugin::quotas::{CountedConsumer, QuotaUse, QuotaUses};
+use troop_plugin::{
+    Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState,
+};
 use troop_runtime::services::counters::{CounterKey, Counters, Moment, Period, Periods};
 use troop_runtime::services::quota::Quota;
 use troop_runtime::services::redis::{self, RedisClient, RedisConfig};
 use troop_runtime::services::redis_counters::{RedisCounter, read};
+
+/// How Kong's keys in Redis start.
+const REDIS_PREFIX: &str = "response-ratelimit";
 
 pub struct ResponseRateLimiting {
     config: Config,
@@ -118,7 +129,7 @@ pub struct Config {
     /// Rejects all requests once any of the limits is used up.
     #[field(default = false)]
     block_on_first_violation: bool,
-    /// Omits the rate-limit headers.
+    /// Omits the rate-limit headers and `Retry-After`.
     #[field(default = false)]
     hide_client_headers: bool,
     /// Limits by name, such as `{"video": {"day": 10}}`. Each has a maximum for at least one of
@@ -158,6 +169,9 @@ impl Plugin for ResponseRateLimiting {
     const PRIORITY: i32 = 900;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const PURPOSE: Purpose = Purpose::RateLimit;
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .with_quotas(quotas)
+        .with_quota_units(quota_units);
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {
@@ -212,10 +226,10 @@ impl Plugin for ResponseRateLimiting {
                 .map(|window| window.remaining(counted))
                 .fold(f64::INFINITY, f64::min);
             if self.config.block_on_first_violation && remaining <= 0.0 {
-                return Err(Reply::error(
-                    429,
-                    format!("API rate limit exceeded for '{}'", limit.name),
-                ));
+                let message = format!("API rate limit exceeded for '{}'", limit.name);
+                let mut reply = Reply::error(429, message);
+                self.set_retry_after(&mut reply.headers, &usage, |_| true);
+                return Err(reply);
             }
             let remaining = remaining.to_string();
             headers::set(&mut x.request.headers, &limit.upstream, remaining);
@@ -264,6 +278,8 @@ impl Plugin for ResponseRateLimiting {
         }
         if refused {
             reject(x);
+            let is_needed = |limit: &NamedLimit| limit.cost(&costs).is_some_and(|cost| cost > 0);
+            self.set_retry_after(&mut x.response.headers, &usage, is_needed);
         } else {
             self.count(&costs, &usage);
         }
@@ -314,7 +330,100 @@ fn costs(header: &str) -> BTreeMap<&str, i64> {
         .collect()
 }
 
+/// The windows of all limits, if they count by consumer.
+fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment) -> QuotaUses<'a> {
+    Box::pin(async move {
+        let plugin = instance
+            .plugin::<ResponseRateLimiting>()
+            .filter(|plugin| matches!(plugin.config.limit_by.as_deref(), None | Some("consumer")));
+        let Some(plugin) = plugin else {
+            return Vec::new();
+        };
+
+        let id = limits::resets::counted_id(consumer.configuration, consumer.id);
+        let identifier = Identifier::Id(id);
+        let mut quotas = Vec::new();
+        for limit in &plugin.limits {
+            for window in &limit.windows {
+                let used = plugin.used(&identifier, &limit.name, window, now).await;
+                quotas.push(QuotaUse {
+                    window: window.period.seconds(),
+                    limit: window.limit,
+                    used: used.map(|used| used as f64),
+                    reset: window.seconds_left(now),
+                });
+            }
+        }
+        quotas
+    })
+}
+
+/// The name of the limit for each window that [`quotas`] returns.
+fn quota_units(config: &Value) -> Vec<&str> {
+    let limits = config["limits"].as_object().into_iter().flatten();
+    let mut units = Vec::new();
+    for (name, windows) in limits {
+        let periods = Period::ALL.into_iter();
+        let limited = periods.filter(|period| !windows[period.name()].is_null());
+        units.extend(limited.map(|_| name.as_str()));
+    }
+    units.sort_unstable();
+    units
+}
+
 impl ResponseRateLimiting {
+    /// Tells the client when the last exhausted window ends, among the limits that it needs.
+    fn set_retry_after(
+        &self,
+        headers: &mut Headers,
+        usage: &InitialCounts,
+        is_needed: impl Fn(&NamedLimit) -> bool,
+    ) {
+        if self.config.hide_client_headers {
+            return;
+        }
+
+        let mut seconds = 1;
+        for (limit, counted) in self.limits.iter().zip(&usage.counted) {
+            for window in &limit.windows {
+                if is_needed(limit) && window.remaining(counted) <= 0.0 {
+                    seconds = seconds.max(window.seconds_left(usage.now));
+                }
+            }
+        }
+        headers.set("Retry-After", seconds.to_string());
+    }
+
+    /// The count in a window of the limit with this name. `None` if its counter is unavailable.
+    async fn used(
+        &self,
+        identifier: &Identifier<'_>,
+        name: &str,
+        window: &NamedLimitWindow,
+        now: Moment,
+    ) -> Option<i64> {
+        let (period, key) = (window.period, self.scope.key(identifier, name));
+        match &self.store {
+            CounterStore::Local(counters) => Some(counters.read(key, now)[period as usize]),
+            CounterStore::Cluster(services) => {
+                let Some(quota) = services.quota.get() else {
+                    return Some(services.counters.read(key, now)[period as usize]);
+                };
+                let limits = ClusterLimits {
+                    scope: &self.scope,
+                    identifier,
+                    name,
+                };
+                limits.used(&**quota, (period, window.limit), now).await
+            }
+            CounterStore::Redis { redis, .. } => {
+                let prefix = self.scope.redis_key(REDIS_PREFIX, identifier);
+                let counters = RedisCounter::all(&prefix, Some(name), [period].into_iter(), now);
+                read(&**redis, counters.iter()).await.ok()?.pop()
+            }
+        }
+    }
+
     async fn usage(
         &self,
         identifier: &Identifier<'_>,
@@ -330,7 +439,7 @@ impl ResponseRateLimiting {
                 None => Ok(self.local(&services.counters, identifier, now, 1)),
             },
             CounterStore::Redis { redis, .. } => {
-                let key_prefix = self.scope.redis_key("response-ratelimit", identifier);
+                let key_prefix = self.scope.redis_key(REDIS_PREFIX, identifier);
                 let mut windows: Vec<Vec<RedisCounter>> = Vec::with_capacity(self.limits.len());
                 for limit in &self.limits {
                     let periods = limit.windows.iter().map(|window| window.period);
@@ -527,172 +636,11 @@ impl NamedLimit {
 }
 
 impl NamedLimitWindow {
+    fn seconds_left(&self, now: Moment) -> u64 {
+        (now.end(self.period).0 - now.0).div_ceil(1000)
+    }
+
     fn remaining(&self, counted: &Periods<i64>) -> f64 {
         self.limit - counted[self.period as usize] as f64
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::{Duration, SystemTime};
-
-    use serde_json::json;
-    use troop_plugin::exchange::Credential;
-    use troop_plugin::reply::ReplyBody;
-    use troop_plugin::testing::{consumer, exchange, plugin, rejected_config, run, values};
-
-    use super::*;
-
-    fn at(seconds: u64) -> Exchange {
-        let mut x = exchange("GET", "/", &[]);
-        x.timing.started_at = SystemTime::UNIX_EPOCH + Duration::from_secs(1_709_295_300 + seconds);
-        x
-    }
-
-    /// The status and what is left of video and sms, by minute and hour, after an answer with these
-    /// costs.
-    fn answer(plugin: &ResponseRateLimiting, costs: &str) -> (u16, [String; 3]) {
-        let mut x = at(0);
-        run(Plugin::access(plugin, &mut x)).unwrap();
-        x.response.status = 200;
-        x.response.headers.append("X-Kong-Limit", costs);
-        plugin.header_filter(&mut x);
-        let left = ["video-minute", "video-hour", "sms-minute"];
-        let left = left.map(|name| {
-            values(
-                &x.response.headers,
-                &format!("X-RateLimit-Remaining-{name}"),
-            )
-            .concat()
-        });
-        assert!(!x.response.headers.contains("x-kong-limit"));
-        (x.response.status, left)
-    }
-
-    #[test]
-    fn counts_what_the_upstream_says() {
-        let plugin: ResponseRateLimiting =
-            plugin(json!({"limits": {"video": {"minute": 4, "hour": 100}, "sms": {"minute": 2}}}));
-        for (costs, status, left) in [
-            ("video=1", 200, ["3", "99", "2"]),
-            ("video=2,sms=1", 200, ["1", "97", "1"]),
-            ("sms=1", 200, ["1", "97", "0"]),
-            ("sms=1", 429, ["1", "97", "0"]),
-            (" video = 9 ", 200, ["0", "88", "0"]),
-            ("video=1", 429, ["0", "87", "0"]),
-            ("other=5", 200, ["0", "88", "0"]),
-            ("video=x", 200, ["0", "88", "0"]),
-            ("video=-2", 200, ["0", "90", "0"]),
-        ] {
-            assert_eq!(
-                answer(&plugin, costs),
-                (status, left.map(str::to_owned)),
-                "{costs}"
-            );
-        }
-        let mut x = at(0);
-        run(Plugin::access(&plugin, &mut x)).unwrap();
-        let told = ["video", "sms"].map(|name| {
-            values(&x.request.headers, &format!("X-RateLimit-Remaining-{name}")).concat()
-        });
-        assert_eq!(told, ["-6", "0"]);
-        let mut x = at(60);
-        run(Plugin::access(&plugin, &mut x)).unwrap();
-        assert_eq!(
-            values(&x.request.headers, "X-RateLimit-Remaining-video"),
-            ["4"]
-        );
-    }
-
-    #[test]
-    fn costs_are_counted_by_consumer_credential_or_address() {
-        // whether a request of another consumer, and one with another credential, has its own limit
-        for (limit_by, expected) in [
-            ("consumer", [true, false]),
-            ("credential", [true, true]),
-            ("ip", [false, false]),
-        ] {
-            let config = json!({"limit_by": limit_by, "header_name": "X-Cost",
-                "limits": {"video": {"minute": 5}}, "block_on_first_violation": true});
-            let plugin: ResponseRateLimiting = plugin(config);
-            let [ann, bob] = ["ann", "bob"].map(|name| Arc::new(consumer(name)));
-            let clients = [(&ann, "1"), (&bob, "2"), (&ann, "3")];
-            let passed = clients.map(|(consumer, credential)| {
-                let mut x = at(0);
-                x.authenticated.consumer = Some(Arc::clone(consumer));
-                x.authenticated.credential = Some(Credential {
-                    id: credential.to_owned(),
-                    consumer: Some(consumer.id),
-                });
-                let passed = run(Plugin::access(&plugin, &mut x)).is_ok();
-                x.response.headers.append("X-Cost", "video=5");
-                plugin.header_filter(&mut x);
-                passed
-            });
-            assert_eq!(passed[1..], expected, "{limit_by}");
-        }
-    }
-
-    #[test]
-    fn a_refused_answer_is_empty() {
-        let plugin: ResponseRateLimiting =
-            plugin(json!({"limits": {"video": {"minute": 1}}, "hide_client_headers": true}));
-        answer(&plugin, "video=1");
-        let mut x = at(0);
-        run(Plugin::access(&plugin, &mut x)).unwrap();
-        x.response.body = Body::from(bytes::Bytes::from_static(b"secret"));
-        for (name, value) in [
-            ("X-Kong-Limit", "video=1"),
-            ("Content-Length", "6"),
-            ("Content-Type", "text/plain"),
-            ("X-Own", "1"),
-        ] {
-            x.response.headers.append(name, value);
-        }
-        plugin.header_filter(&mut x);
-        assert_eq!(
-            (
-                x.response.status,
-                x.response.body.is_empty(),
-                x.response.headers.len()
-            ),
-            (429, true, 1)
-        );
-    }
-
-    #[test]
-    fn blocks_at_the_first_violation() {
-        let plugin: ResponseRateLimiting =
-            plugin(json!({"limits": {"video": {"minute": 2}}, "block_on_first_violation": true}));
-        assert_eq!(answer(&plugin, "video=3").0, 200);
-        let reply = run(Plugin::access(&plugin, &mut at(0))).unwrap_err();
-        assert_eq!(reply.status, 429);
-        assert_eq!(
-            reply.body,
-            ReplyBody::Message("API rate limit exceeded for 'video'".to_owned())
-        );
-    }
-
-    #[test]
-    fn refuses_configurations_in_kongs_words() {
-        let refused = rejected_config::<ResponseRateLimiting>;
-        assert_eq!(
-            refused(json!({})),
-            json!({"config": {"limits": "required field missing"}})
-        );
-        assert_eq!(
-            refused(json!({"limits": {}})),
-            json!({"config": {"limits": "length must be at least 1"}})
-        );
-        assert_eq!(
-            refused(json!({"limits": {"a": {}}})),
-            json!({"config": {"limits": {"@entity": ["at least one of these fields must be \
-                non-empty: 'second', 'minute', 'hour', 'day', 'month', 'year'"]}}})
-        );
-        assert_eq!(
-            refused(json!({"limits": {"a": {"minute": 5, "hour": 3}}})),
-            json!({"config": {"limits": "the limit for hour(3.0) cannot be lower than the limit \
-                for minute(5.0)"}})
-        );
     }
 }
