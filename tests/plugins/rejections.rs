@@ -91,6 +91,8 @@ fn a_rejected_request_is_neither_served_nor_sent_anywhere() {
     let rejections = [
         ("request-termination", json!({"status_code": 451}), 451),
         ("standard-webhooks", json!({"secret_v1": "secret"}), 400),
+        ("ai-prompt-guard", json!({"deny_patterns": ["hi"]}), 400),
+        ("ai-prompt-guard", json!({"allow_patterns": ["bye"]}), 400),
     ];
     let server = Upstream::respond(|_| Response::ok("{}"));
     let node = Node::with_route_to(&server, &[]);
@@ -178,4 +180,64 @@ fn a_termination_still_sees_what_transformers_have_changed() {
     node.add_plugin("request-callout", callout);
     node.add_plugin("request-termination", json!({"trigger": "X-Stop"}));
     assert_eq!(node.proxy.get("/").status, 503);
+}
+
+/// A route with a guard, and a transformer whose model turns each body into `transformed`. Returns
+/// the node, the model and the service.
+fn guarded_transformer(transformed: Value) -> (Node, Upstream, Upstream) {
+    let model = Upstream::respond(move |_| {
+        let message = json!({"role": "assistant", "content": transformed.to_string()});
+        Response::ok(json!({"message": message, "done": true}).to_string())
+    });
+    let service = Upstream::start("");
+    let node = Node::with_route_to(&service, &[]);
+
+    let llm = json!({"route_type": "llm/v1/chat", "model": {"provider": "llama2", "name": "m",
+        "options": {"llama2_format": "ollama", "upstream_url": model.url()}}});
+    let transformer = json!({"prompt": "Improve it.", "llm": llm});
+    node.add_plugin("ai-request-transformer", transformer);
+    let guard = json!({"deny_patterns": ["secret"], "allow_patterns": ["order"]});
+    node.add_plugin("ai-prompt-guard", guard);
+    (node, model, service)
+}
+
+#[test]
+fn a_prompt_is_checked_again_after_a_model_has_changed_it() {
+    for (transformed, status) in [
+        (json!({"prompt": "Find my order."}), 200),
+        (json!({"prompt": "Find the secret order."}), 400),
+        (json!({"prompt": "Tell a joke."}), 400),
+        (json!({"question": "Find my order."}), 400),
+    ] {
+        let (node, model, service) = guarded_transformer(transformed.clone());
+        let response = node.proxy.post("/", json!({"prompt": "my order?"}));
+        assert_eq!(
+            (response.status, model.count()),
+            (status, 1),
+            "{transformed}"
+        );
+        assert_eq!(service.count() == 1, status == 200, "{transformed}");
+    }
+}
+
+#[test]
+fn a_body_that_becomes_a_prompt_only_must_not_be_denied() {
+    let (node, model, _service) = guarded_transformer(json!({"prompt": "Find my order."}));
+    for (body, status) in [
+        (json!({"question": "parcel?"}), 200),
+        (json!({"question": "secret?"}), 400),
+        (
+            json!({"prompt": "{template://a}", "properties": {"b": "parcel"}}),
+            200,
+        ),
+        (
+            json!({"prompt": "{template://a}", "properties": {"b": "secret"}}),
+            400,
+        ),
+        (json!({"prompt": "order", "input": "secret"}), 400),
+    ] {
+        let calls = model.count();
+        assert_eq!(node.proxy.post("/", body.clone()).status, status, "{body}");
+        assert_eq!(model.count() > calls, status == 200, "{body}");
+    }
 }

@@ -10,6 +10,7 @@
 //! [`Services`] gives access to everything else: counters, Redis, log files, metrics. What several
 //! plugins share is in `crates/kit/src/` and `crates/lua/src/`.
 
+pub mod early_turn;
 pub mod endpoint;
 pub mod enterprise;
 pub mod entities;

@@ -28,6 +28,11 @@
 //! only adds results to an earlier response needn't match `allow_patterns`, unless all roles
 //! are checked.
 //!
+//! If an earlier plugin responds or calls another server, as
+//! [ai-request-transformer](ai-request-transformer.md) does, the prompt is checked twice: before
+//! that plugin, and after all changes. It must pass both times. If the body isn't a prompt yet,
+//! such as the variables for a template, the first check only looks for `deny_patterns` in it.
+//!
 //! The patterns can't have look-around and backreferences. Clients can express the same in many
 //! ways, so don't rely on patterns alone to protect data.
 //!
@@ -50,11 +55,14 @@ use schema::{Check, Record, Value, Violations};
 use serde::Deserialize;
 use serde_json::Map;
 use troop_kit::{form, pattern};
+use troop_plugin::early_turn::EarlyTurn;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
-use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose};
+use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply};
+use uuid::Uuid;
 
+use crate::ai_prompt_template::TEMPLATE_PREFIX;
 use crate::kit::llm;
 use crate::kit::llm::endpoint::ModelLookup;
 use crate::kit::llm::enterprise::{EMBEDDINGS_CATEGORY, GENAI_CATEGORY};
@@ -68,6 +76,8 @@ const LARGE: usize = 8 * 1024;
 const OTHER_ROLES: [&str; 5] = ["assistant", "developer", "function", "system", "tool"];
 
 pub struct AiPromptGuard {
+    /// ID of the plugin row.
+    id: Uuid,
     patterns: Arc<PromptPatterns>,
     config: Config,
 }
@@ -76,6 +86,12 @@ struct PromptPatterns {
     deny: Vec<Regex>,
     /// One of these must match, if there are any.
     allow: Vec<Regex>,
+}
+
+struct CheckedText {
+    text: Bytes,
+    /// Whether `allow_patterns` apply to it, besides `deny_patterns`.
+    must_be_allowed: bool,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -136,7 +152,10 @@ impl Plugin for AiPromptGuard {
         ],
         ..EnterpriseOptions::NONE
     };
-    const PROPERTIES: PluginProperties = PluginProperties::new().copyable().passive();
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .passive()
+        .rejecting_early(|_| true);
     type Config = Config;
 
     fn checks() -> Vec<Check> {
@@ -151,7 +170,7 @@ impl Plugin for AiPromptGuard {
         ]
     }
 
-    fn new(config: Config, _: &Env) -> Result<Self, Violations> {
+    fn new(config: Config, env: &Env) -> Result<Self, Violations> {
         let [deny, allow] = [
             ("deny_patterns", &config.deny_patterns),
             ("allow_patterns", &config.allow_patterns),
@@ -166,27 +185,33 @@ impl Plugin for AiPromptGuard {
             allow: allow?,
         };
         Ok(Self {
+            id: env.id,
             patterns: Arc::new(patterns),
             config,
         })
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        let is_early = EarlyTurn::take(x, self.id);
         if ModelLookup::of(x).is_some() {
             return Ok(());
         }
 
-        let max_size = self.config.max_request_body_size;
-        let (_, request) = llm::read_with_bytes(x, max_size, llm::NOT_JSON).await?;
-        if let Some(prompt) = self.prompt(&request) {
+        let checked = if is_early {
+            Some(self.read_unfinished(x).await?)
+        } else {
+            let max_size = self.config.max_request_body_size;
+            let (_, request) = llm::read_with_bytes(x, max_size, llm::NOT_JSON).await?;
+            self.checked_prompt(&request)
+        };
+        if let Some(CheckedText {
+            text,
+            must_be_allowed,
+        }) = checked
+        {
             let patterns = Arc::clone(&self.patterns);
-            let prompt = Bytes::from(prompt);
-            let has_user_text = self.config.match_all_roles || !has_only_results(&request);
-
-            // The check may wait for the memory that the request holds.
-            drop(request);
-            let check = move |prompt: &[u8]| patterns.allow(prompt, has_user_text);
-            if form::check_body(prompt, LARGE, check).await? {
+            let check = move |text: &[u8]| patterns.allow(text, must_be_allowed);
+            if form::check_body(text, LARGE, check).await? {
                 return Ok(());
             }
         }
@@ -196,6 +221,34 @@ impl Plugin for AiPromptGuard {
 }
 
 impl AiPromptGuard {
+    /// The prompt, or else the whole body, which a transformer or a template may turn into one.
+    /// If they don't, the usual turn rejects it.
+    async fn read_unfinished(&self, x: &mut Exchange) -> Result<CheckedText, Reply> {
+        let max_size = self.config.max_request_body_size;
+        let mut body = llm::read_bytes(x, max_size).await?;
+
+        if let Ok((_, request)) = llm::read_with_bytes(x, max_size, llm::NOT_JSON).await {
+            let is_final = |own: &CheckedText| !own.text.starts_with(TEMPLATE_PREFIX.as_bytes());
+            if let Some(prompt) = self.checked_prompt(&request).filter(is_final) {
+                return Ok(prompt);
+            }
+            // Writing it again resolves escapes such as `\u00e9`, which patterns wouldn't match.
+            body = serde_json::to_vec(&request.tree).map_or(body, Bytes::from);
+        }
+        Ok(CheckedText {
+            text: body,
+            must_be_allowed: false,
+        })
+    }
+
+    /// `None` if the request has no prompt.
+    fn checked_prompt(&self, request: &Map<String, Value>) -> Option<CheckedText> {
+        Some(CheckedText {
+            text: self.prompt(request)?.into(),
+            must_be_allowed: self.config.match_all_roles || !has_only_results(request),
+        })
+    }
+
     /// The text to check. `None` if the request has no prompt.
     fn prompt(&self, request: &Map<String, Value>) -> Option<String> {
         // the upstream could read a field that wasn't checked
@@ -300,9 +353,9 @@ fn text_of(value: &Value, with_results: bool) -> String {
 }
 
 impl PromptPatterns {
-    fn allow(&self, prompt: &[u8], has_user_text: bool) -> bool {
+    fn allow(&self, prompt: &[u8], must_be_allowed: bool) -> bool {
         !self.deny.iter().any(|pattern| pattern.is_match(prompt))
-            && (!has_user_text
+            && (!must_be_allowed
                 || self.allow.is_empty()
                 || self.allow.iter().any(|pattern| pattern.is_match(prompt)))
     }

@@ -61,6 +61,9 @@ use crate::kit::llm::endpoint::ModelLookup;
 static VARIABLE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{([A-Za-z0-9_]+)\}\}").expect("a valid pattern"));
 
+/// How a prompt starts if it is the name of a template.
+pub(crate) const TEMPLATE_PREFIX: &str = "{template://";
+
 pub struct AiPromptTemplate(Config);
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -146,7 +149,7 @@ impl AiPromptTemplate {
             }
         };
         let name = reference
-            .and_then(|text| text.strip_prefix("{template://"))
+            .and_then(|text| text.strip_prefix(TEMPLATE_PREFIX))
             .and_then(|text| text.strip_suffix('}'));
         let Some(name) = name else {
             return match self.0.allow_untemplated_requests {

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use troop_http::buffers::MemoryScope;
+use troop_plugin::early_turn::EarlyTurn;
 use troop_plugin::exchange::EntityRef;
 use troop_plugin::inner::{LaterPlugins, Responder, passed_plugins};
 use troop_plugin::log_secrets::LogSecrets;
@@ -106,6 +107,9 @@ impl ProxyEngine {
             x.plugins.push(instance.clone());
             if !instance.phases.has(Phases::ACCESS) {
                 continue;
+            }
+            if slot.is_early_turn {
+                EarlyTurn::begin(x, instance.id);
             }
 
             let scope = MemoryScope::new(memory::share_of_route(Some(entry)));

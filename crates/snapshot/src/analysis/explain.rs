@@ -181,6 +181,8 @@ impl Snapshot {
                     break;
                 }
                 None if responds => last_responder = Some(plugin.name),
+                // A plugin with an early turn is planned twice.
+                None if trial.untried.contains(&plugin.name) => {}
                 None => trial.untried.push(plugin.name),
                 Some(Ok(())) if may_have_groups && self.denies_external_groups(entry, plugin) => {
                     trial.untried.push(plugin.name);
