@@ -61,6 +61,12 @@ fn only_the_plugins_that_may_need_a_step_are_named() {
     };
     let cors = |origin: &str| plugin("cors", json!({"origins": [origin], "credentials": true}));
     let lua = |code: &str| plugin("pre-function", json!({"access": [code]}));
+    let guard = json!({"name": "ai-prompt-guard", "config": {"deny_patterns": ["a"]}});
+    let lambda = |more| {
+        let config = json!({"function_name": "f", "aws_region": "eu-central-1", "aws_key": "key",
+            "aws_secret": "secret", "host": "127.0.0.1", "port": 1});
+        with_options("aws-lambda", config, more)
+    };
     let (denies, allows) = (json!({"deny": ["eve"]}), json!({"allow": ["bob"]}));
 
     for (name, affected, unaffected) in [
@@ -80,6 +86,21 @@ fn only_the_plugins_that_may_need_a_step_are_named() {
             login(json!({})),
         ),
         ("early-termination", redirected(403), redirected(200)),
+        (
+            "early-prompt-guard",
+            json!([guard, redirected(200)[1]]),
+            json!([guard, {"name": "request-transformer"}]),
+        ),
+        (
+            "failed-functions",
+            lambda(json!({})),
+            lambda(json!({"unhandled_status": 200})),
+        ),
+        (
+            "empty-arrays",
+            lambda(json!({})),
+            lambda(json!({"empty_arrays_mode": "legacy"})),
+        ),
         (
             "denied-groups",
             plugin("acl", json!({"deny": ["banned"]})),

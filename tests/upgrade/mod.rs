@@ -10,6 +10,7 @@ mod messages;
 mod promises;
 mod setups;
 mod state;
+mod stored_values;
 
 use std::collections::BTreeMap;
 use std::io::read_to_string;

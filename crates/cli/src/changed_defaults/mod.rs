@@ -9,6 +9,7 @@ mod canaries;
 mod credentials;
 mod health_checks;
 mod log_servers;
+mod providers;
 mod requests;
 mod restrictions;
 mod sharing;
@@ -78,6 +79,7 @@ pub fn find(settings: &Settings, snapshot: &Snapshot) -> Vec<Notice> {
         canaries::DEFAULTS,
         requests::DEFAULTS,
         log_servers::DEFAULTS,
+        providers::DEFAULTS,
         sharing::DEFAULTS,
         admin_api::DEFAULTS,
         health_checks::DEFAULTS,

@@ -35,7 +35,7 @@ pub(super) const DEFAULTS: &[ChangedDefault] = &[
         behavior: "A request-termination with an error status runs before plugins that respond or \
             call other servers, such as redirect, aws-lambda and the caches.",
         step: "If the other plugin is meant to respond, remove the termination from its route.",
-        affected: early_terminations,
+        affected: |gateway| early_rejections(gateway, "request-termination"),
     },
     ChangedDefault {
         name: "denied-groups",
@@ -130,11 +130,12 @@ fn plugins_that_read_groups(gateway: &Gateway<'_>) -> Vec<String> {
     })
 }
 
-fn early_terminations(gateway: &Gateway<'_>) -> Vec<String> {
+/// The plugins with this name that run before another one, although their priority is lower.
+pub(super) fn early_rejections(gateway: &Gateway<'_>, name: &str) -> Vec<String> {
     let routes = gateway.snapshot.served_routes();
     let turns = routes.flat_map(|entry| &entry.plan.plugins);
     let early: HashSet<_> = turns
-        .filter(|turn| turn.is_early_turn)
+        .filter(|turn| turn.is_early_turn && turn.name == name)
         .flat_map(|turn| turn.instances())
         .filter(|instance| instance.rejects_early)
         .map(|instance| instance.id)

@@ -121,9 +121,14 @@ pub struct Config {
     /// Number of failures in the window that opens the circuit.
     #[field(gt(0.0))]
     error_threshold: Option<u64>,
-    /// Share of failures in the window that opens the circuit. `50` is 50%, but values up to 1 are
-    /// proportions: `0.01` is 1%, `0.5` is 50% and `1` is 100%.
-    #[field(default = 50, gt(0.0), between(0, 100))]
+    /// Share of failures in the window that opens the circuit. `50` is 50%, but values below 1 are
+    /// proportions: `0.01` is 1%, and `0.5` is 50%. `1` is rejected, as it could mean either.
+    #[field(
+        default = 50,
+        gt(0.0),
+        between(0, 100),
+        check("unambiguous", check_percentage)
+    )]
     error_threshold_percentage: Option<f64>,
     /// Number of requests in the window from which the percentage matters.
     #[field(default = 20, gt(0.0))]
@@ -164,11 +169,6 @@ impl Plugin for CircuitBreaker {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
-        if config.error_threshold_percentage == Some(1.0) {
-            tracing::warn!(
-                "circuit-breaker: error_threshold_percentage 1 is 100%; for 1%, use 0.01"
-            );
-        }
         let options = CircuitOptions {
             failures: config.error_threshold,
             failure_share: config.error_threshold_percentage.map(share),
@@ -282,6 +282,14 @@ fn find(circuits: &[Arc<Circuit>], x: &Exchange) -> Option<Arc<Circuit>> {
     found.map(Arc::clone)
 }
 
+fn check_percentage(percentage: &Value) -> Result<(), String> {
+    if percentage.as_f64() == Some(1.0) {
+        return Err("1 is ambiguous: write 0.01 for 1%, or 100 for 100%".to_owned());
+    }
+    Ok(())
+}
+
+/// A stored `1` is 100%.
 fn share(percentage: f64) -> f64 {
     if percentage > 1.0 {
         percentage / 100.0
