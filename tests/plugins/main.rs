@@ -34,6 +34,7 @@ mod ldap_advanced;
 mod log_servers;
 mod long_requests;
 mod lua;
+mod many_budgets;
 mod mirrors;
 mod oauth2;
 mod opa;

@@ -4,12 +4,14 @@ mod grpc;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_http::error::ParseError;
 use awc::error::{ConnectError, SendRequestError};
 use awc::http::header::HOST;
+use futures_util::stream::{self, StreamExt};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use troop_http::BodyError;
@@ -23,8 +25,10 @@ use troop_runtime::services::http::{USER_AGENT, client_for_address};
 use troop_snapshot::check_transport::{CheckProtocol, CheckTransport};
 use troop_snapshot::{UpstreamTls, tls_failure};
 
-/// Maximum number of instances that are tried for an address.
-const MAX_INSTANCES: usize = 8;
+/// How many instances of an address are tried one after the other.
+const SEQUENTIAL: usize = 8;
+/// How many of the remaining instances are tried at the same time, so that timeouts don't add up.
+const CONCURRENT: usize = 32;
 
 /// How to check an upstream's addresses.
 pub struct Probe {
@@ -78,20 +82,20 @@ impl Probe {
     /// an actor's thread.
     pub async fn run(&self, address: &Address, instances: &[SocketAddr]) -> HealthReport {
         let host = address.host_header(self.tls.is_some());
+        let check = |instance: &SocketAddr| self.check(*instance, host);
+        let (first, rest) = instances.split_at(instances.len().min(SEQUENTIAL));
+        let first = stream::iter(first).then(check);
+        let rest = stream::iter(rest).map(check).buffer_unordered(CONCURRENT);
+
+        let mut outcomes = pin!(first.chain(rest));
         let mut outcome = Err(ProbeError::Unresolved);
-        for &instance in instances.iter().take(MAX_INSTANCES) {
-            outcome = match self.protocol {
-                CheckProtocol::Http => self.request(instance, host).await,
-                CheckProtocol::Http2 | CheckProtocol::Grpc => {
-                    self.in_time(self.call(instance, host)).await
-                }
-                CheckProtocol::Tcp => self.in_time(connect(instance)).await,
-                CheckProtocol::Udp => Ok(HealthReport::Connected),
-            };
+        while let Some(next) = outcomes.next().await {
+            outcome = next;
             if matches!(outcome, Ok(report) if self.thresholds.is_success(report)) {
                 break;
             }
         }
+
         let reason = outcome
             .as_ref()
             .err()
@@ -102,6 +106,17 @@ impl Probe {
         }
         address.stats.probes.last_error.store(reason);
         outcome.unwrap_or_else(|error| error.outcome())
+    }
+
+    async fn check(&self, instance: SocketAddr, host: &str) -> ProbeResult {
+        match self.protocol {
+            CheckProtocol::Http => self.request(instance, host).await,
+            CheckProtocol::Http2 | CheckProtocol::Grpc => {
+                self.in_time(self.call(instance, host)).await
+            }
+            CheckProtocol::Tcp => self.in_time(connect(instance)).await,
+            CheckProtocol::Udp => Ok(HealthReport::Connected),
+        }
     }
 
     /// Why a check has failed, in the words that a failed request gets.
@@ -262,7 +277,7 @@ mod tests {
     use rustls::ServerConfig;
     use rustls::pki_types::{CertificateDer, PrivateKeyDer};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpSocket};
     use tokio_rustls::TlsAcceptor;
     use troop_model::Healthchecks;
     use troop_routing::balancer::{Address, HealthReport};
@@ -356,6 +371,22 @@ mod tests {
         transport.tls = kind.ends_with('s').then_some(tls);
         let instances = Vec::from_iter(address.socket_address());
         Probe::of(checks, transport).run(address, &instances).await
+    }
+
+    #[actix_rt::test]
+    async fn the_last_of_many_instances_is_enough() {
+        let (address, ..) = serve().await;
+        let unused = TcpSocket::new_v4().expect("a socket");
+        unused.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+        let mut instances = vec![unused.local_addr().expect("a bound socket"); 100];
+
+        let probe = Probe::of(&checks("tcp", None, false), CheckTransport::plain("tcp"));
+        let report = probe.run(&address, &instances).await;
+        assert_ne!(report, HealthReport::Connected);
+
+        instances.extend(address.socket_address());
+        let report = probe.run(&address, &instances).await;
+        assert_eq!(report, HealthReport::Connected);
     }
 
     #[actix_rt::test]

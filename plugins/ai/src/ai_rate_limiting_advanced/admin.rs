@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt};
 use schema::types::ForeignKey;
 use schema::{RecordType, Value, json};
 use troop_kit::limits::window::RateWindow;
@@ -20,8 +20,10 @@ use super::{AiRateLimitingAdvanced, BudgetRules};
 use crate::kit::llm::conditions::{MatchSubject, ModelClient};
 use crate::kit::llm::template::is_template;
 
-/// Maximum number of budgets in a response. Each can be a question to another node.
-const MAX_BUDGETS: usize = 200;
+/// Maximum number of budgets in a response. With more, the request fails.
+const MAX_BUDGETS: usize = 10_000;
+/// How many budgets are read at the same time. Each can be a question to another node.
+const CONCURRENT: usize = 200;
 
 /// One of the providers or models that have the same counter, and how they are shown.
 type CountedName = (String, Option<String>);
@@ -54,8 +56,11 @@ pub async fn budgets(request: EndpointRequest) -> EndpointResult {
                     let entry = json!({"plugin": {"id": row.id}, "route": reference(row.route),
                         "service": reference(row.service), "provider": provider.1, "model": model.1,
                         "shared": row.consumer.is_none() && !is_personal(policy)});
-                    let limits = (0..policy.limits.len()).take(MAX_BUDGETS - found.len());
-                    found.extend(limits.map(|limit| {
+                    if found.len() + policy.limits.len() > MAX_BUDGETS {
+                        let message = format!("the consumer has more than {MAX_BUDGETS} budgets");
+                        return Err(EndpointResponse::message(400, &message));
+                    }
+                    found.extend((0..policy.limits.len()).map(|limit| {
                         describe(
                             Arc::clone(&rules),
                             (at, limit),
@@ -67,7 +72,7 @@ pub async fn budgets(request: EndpointRequest) -> EndpointResult {
             }
         }
     }
-    let data = join_all(found).await;
+    let data: Vec<Value> = stream::iter(found).buffered(CONCURRENT).collect().await;
     Ok(EndpointResponse::json(200, json!({ "data": data })))
 }
 

@@ -13,8 +13,6 @@ use published::TokenKey;
 
 /// Maximum length of a token, in bytes.
 const MAX_TOKEN: usize = 256 * 1024;
-/// Maximum number of keys in a set.
-const MAX_KEYS: usize = 200;
 /// How many keys are tried for a token that doesn't name its key.
 const MAX_TRIED: usize = 8;
 
@@ -120,15 +118,14 @@ impl PublicKeySet {
         let usable = keys
             .iter()
             .filter_map(|key| TokenKey::of(key).ok().flatten());
-        let room = MAX_KEYS.saturating_sub(self.0.len());
-        self.0.extend(usable.take(room));
+        self.0.extend(usable);
         true
     }
 
     /// The IDs of the signature keys in a set that can't be used, each with the reason.
     pub(crate) fn unusable(set: &Value) -> Vec<(String, &'static str)> {
         let mut unusable = Vec::new();
-        for key in set["keys"].as_array().into_iter().flatten().take(MAX_KEYS) {
+        for key in set["keys"].as_array().into_iter().flatten() {
             if let Err(reason) = TokenKey::of(key) {
                 unusable.push((grant::text(&key["kid"]).unwrap_or_default(), reason));
             }
@@ -196,6 +193,24 @@ mod tests {
                 assert!(!is_accepted(&text, &group.key), "{}: {text}", group.name);
             }
         }
+    }
+
+    #[test]
+    fn the_last_key_of_a_large_set_is_used() {
+        let groups = include_str!("key_set/wycheproof.json");
+        let groups: Vec<SignatureCases> = serde_json::from_str(groups).expect("test cases");
+        let group = groups.iter().find(|group| {
+            group.key["kty"] == "EC" && group.key["kid"].is_string() && !group.valid.is_empty()
+        });
+        let group = group.expect("a named public key");
+
+        let mut other = group.key.clone();
+        other["kid"] = "another".into();
+        let mut all = vec![other; 1_000];
+        all.push(group.key.clone());
+        let mut keys = PublicKeySet::default();
+        keys.add(&json!({"keys": all}));
+        assert!(keys.verifies(&SignedToken::parse(&group.valid[0]).expect("a token")));
     }
 
     #[test]
