@@ -116,8 +116,11 @@ impl Engine {
         let is_due = differs_since.max(peer.synced_at_mono) + self.config.gossip_interval
             <= now.mono
             || (!self.ready && ready && !merging);
-        // peers that are not ready usually have nothing new
-        is_due && (ready || !self.ready || horizon > own_horizon) && !self.is_ahead_of(peer, now)
+
+        // Peers that are not ready usually have nothing new. But if the disks of all nodes were
+        // full, none is ready until it has fetched the changes of the others.
+        let is_behind = !self.ready || self.missing_changes.is_some();
+        is_due && (ready || is_behind || horizon > own_horizon) && !self.is_ahead_of(peer, now)
     }
 
     /// Whether a peer's digest is one that this node had until recently. After a write, this is

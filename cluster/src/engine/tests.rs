@@ -508,6 +508,28 @@ fn a_node_that_cannot_store_changes_is_not_ready() {
 }
 
 #[test]
+fn a_node_fetches_changes_that_it_could_not_store_from_a_peer_that_is_not_ready_either() {
+    let mut engine = engine(|_| ());
+    let first = engine.handle(Event::Tick, now(0));
+    settle(&mut engine, first, now(0));
+    engine.handle(Event::PeerUp(PEER), now(0));
+    handle_and_fail_commit(&mut engine, push(1, "1"), 1);
+
+    let state = NodeState {
+        ready: false,
+        merging: false,
+        awaits_seeds: false,
+        digest: Digest {
+            root: 1,
+            ..engine.replica().digest()
+        },
+    };
+    engine.handle(Event::PeerState { node: PEER, state }, now(2));
+    engine.handle(Event::Tick, now(1_000));
+    assert_eq!(engine.status(now(1_000)).repairing, Some(PEER));
+}
+
+#[test]
 fn a_node_with_a_stuck_disk_is_not_ready() {
     let mut engine = engine(|_| ());
     let first = engine.handle(Event::Tick, now(0));

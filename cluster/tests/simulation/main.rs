@@ -42,6 +42,12 @@ fn a_clock_that_is_set_back_loses_no_write_and_opens_no_route() {
 }
 
 #[test]
+fn nodes_converge_after_each_has_failed_to_store_the_changes_of_the_other() {
+    let failures = simulate([9940].into_iter());
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
 fn the_rules_hold_while_nodes_come_and_go() {
     check_autoscaling(4, 15);
 }
