@@ -31,7 +31,8 @@
 //! If an earlier plugin responds or calls another server, as
 //! [ai-request-transformer](ai-request-transformer.md) does, the prompt is checked twice: before
 //! that plugin, and after all changes. It must pass both times. If the body isn't a prompt yet,
-//! such as the variables for a template, the first check only looks for `deny_patterns` in it.
+//! such as the variables for a template, the first check only looks for `deny_patterns` in each of
+//! its values.
 //!
 //! The patterns can't have look-around and backreferences. Clients can express the same in many
 //! ways, so don't rely on patterns alone to protect data.
@@ -46,7 +47,7 @@
 //! | 413 | The body is larger than `max_request_body_size` |
 //! | 415 | The body is compressed, or in a charset such as UTF-7 or UTF-16 |
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use regex::bytes::Regex;
@@ -54,7 +55,10 @@ use schema::check::Condition;
 use schema::{Check, Record, Value, Violations};
 use serde::Deserialize;
 use serde_json::Map;
-use troop_kit::{form, pattern};
+use troop_http::query;
+use troop_json::{JsonTree, unquoted};
+use troop_kit::form::{self, FormKind};
+use troop_kit::pattern;
 use troop_plugin::early_turn::EarlyTurn;
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
@@ -62,7 +66,7 @@ use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply};
 use uuid::Uuid;
 
-use crate::ai_prompt_template::TEMPLATE_PREFIX;
+use crate::ai_prompt_template::template_name;
 use crate::kit::llm;
 use crate::kit::llm::endpoint::ModelLookup;
 use crate::kit::llm::enterprise::{EMBEDDINGS_CATEGORY, GENAI_CATEGORY};
@@ -74,6 +78,10 @@ const LARGE: usize = 8 * 1024;
 
 /// Roles whose messages aren't from the user.
 const OTHER_ROLES: [&str; 5] = ["assistant", "developer", "function", "system", "tool"];
+
+/// A string in valid JSON. The colon is only there after a key.
+static JSON_STRING: LazyLock<regex::Regex> =
+    LazyLock::new(|| regex::Regex::new(r#""(?:[^"\\]|\\.)*"\s*:?"#).expect("a valid pattern"));
 
 pub struct AiPromptGuard {
     /// ID of the plugin row.
@@ -90,8 +98,15 @@ struct PromptPatterns {
 
 struct CheckedText {
     text: Bytes,
-    /// Whether `allow_patterns` apply to it, besides `deny_patterns`.
-    must_be_allowed: bool,
+    kind: TextKind,
+}
+
+#[derive(Clone, Copy)]
+enum TextKind {
+    /// `deny_patterns` always apply to it, and `allow_patterns` may.
+    Prompt { must_be_allowed: bool },
+    /// A whole body that isn't a prompt yet.
+    Body(Option<FormKind>),
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -204,13 +219,9 @@ impl Plugin for AiPromptGuard {
             let (_, request) = llm::read_with_bytes(x, max_size, llm::NOT_JSON).await?;
             self.checked_prompt(&request)
         };
-        if let Some(CheckedText {
-            text,
-            must_be_allowed,
-        }) = checked
-        {
+        if let Some(CheckedText { text, kind }) = checked {
             let patterns = Arc::clone(&self.patterns);
-            let check = move |text: &[u8]| patterns.allow(text, must_be_allowed);
+            let check = move |text: &[u8]| patterns.allow(text, kind);
             if form::check_body(text, LARGE, check).await? {
                 return Ok(());
             }
@@ -225,27 +236,26 @@ impl AiPromptGuard {
     /// If they don't, the usual turn rejects it.
     async fn read_unfinished(&self, x: &mut Exchange) -> Result<CheckedText, Reply> {
         let max_size = self.config.max_request_body_size;
-        let mut body = llm::read_bytes(x, max_size).await?;
+        let body = llm::read_bytes(x, max_size).await?;
 
-        if let Ok((_, request)) = llm::read_with_bytes(x, max_size, llm::NOT_JSON).await {
-            let is_final = |own: &CheckedText| !own.text.starts_with(TEMPLATE_PREFIX.as_bytes());
-            if let Some(prompt) = self.checked_prompt(&request).filter(is_final) {
-                return Ok(prompt);
-            }
-            // Writing it again resolves escapes such as `\u00e9`, which patterns wouldn't match.
-            body = serde_json::to_vec(&request.tree).map_or(body, Bytes::from);
-        }
-        Ok(CheckedText {
+        let request = llm::read_with_bytes(x, max_size, llm::NOT_JSON).await.ok();
+        let prompt = request.and_then(|(_, request)| self.checked_prompt(&request));
+        let is_final = |own: &CheckedText| {
+            let text = std::str::from_utf8(&own.text);
+            text.ok().and_then(template_name).is_none()
+        };
+        Ok(prompt.filter(is_final).unwrap_or(CheckedText {
             text: body,
-            must_be_allowed: false,
-        })
+            kind: TextKind::Body(FormKind::of(&x.request.headers)),
+        }))
     }
 
     /// `None` if the request has no prompt.
     fn checked_prompt(&self, request: &Map<String, Value>) -> Option<CheckedText> {
+        let must_be_allowed = self.config.match_all_roles || !has_only_results(request);
         Some(CheckedText {
             text: self.prompt(request)?.into(),
-            must_be_allowed: self.config.match_all_roles || !has_only_results(request),
+            kind: TextKind::Prompt { must_be_allowed },
         })
     }
 
@@ -353,11 +363,36 @@ fn text_of(value: &Value, with_results: bool) -> String {
 }
 
 impl PromptPatterns {
-    fn allow(&self, prompt: &[u8], must_be_allowed: bool) -> bool {
-        !self.deny.iter().any(|pattern| pattern.is_match(prompt))
-            && (!must_be_allowed
-                || self.allow.is_empty()
-                || self.allow.iter().any(|pattern| pattern.is_match(prompt)))
+    fn allow(&self, text: &[u8], kind: TextKind) -> bool {
+        match kind {
+            TextKind::Body(format) => !self.deny_a_value(&String::from_utf8_lossy(text), format),
+            TextKind::Prompt { must_be_allowed } => {
+                !self.deny(text)
+                    && (!must_be_allowed
+                        || self.allow.is_empty()
+                        || self.allow.iter().any(|pattern| pattern.is_match(text)))
+            }
+        }
+    }
+
+    fn deny(&self, text: &[u8]) -> bool {
+        self.deny.iter().any(|pattern| pattern.is_match(text))
+    }
+
+    /// Patterns describe what a model reads, so they see neither escapes nor the syntax around the
+    /// values. A body in another format is a single value.
+    fn deny_a_value(&self, body: &str, format: Option<FormKind>) -> bool {
+        let deny = |value: &str| self.deny(template_name(value).unwrap_or(value).as_bytes());
+
+        if JsonTree::parse(body).is_ok() {
+            let strings = JSON_STRING.find_iter(body).map(|found| found.as_str());
+            let mut values = strings.filter(|raw| !raw.ends_with(':')).map(str::trim_end);
+            values.any(|raw| deny(unquoted(raw).as_deref().unwrap_or(raw)))
+        } else if format == Some(FormKind::Urlencoded) {
+            query::arguments(body).any(|field| deny(&field.value.unwrap_or(field.name)))
+        } else {
+            deny(body)
+        }
     }
 }
 

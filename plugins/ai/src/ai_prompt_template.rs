@@ -61,8 +61,10 @@ use crate::kit::llm::endpoint::ModelLookup;
 static VARIABLE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{([A-Za-z0-9_]+)\}\}").expect("a valid pattern"));
 
-/// How a prompt starts if it is the name of a template.
-pub(crate) const TEMPLATE_PREFIX: &str = "{template://";
+/// The name in `{template://name}`. `None` for other prompts.
+pub(crate) fn template_name(prompt: &str) -> Option<&str> {
+    prompt.strip_prefix("{template://")?.strip_suffix('}')
+}
 
 pub struct AiPromptTemplate(Config);
 
@@ -148,10 +150,7 @@ impl AiPromptTemplate {
                 return Err(error.to_owned());
             }
         };
-        let name = reference
-            .and_then(|text| text.strip_prefix(TEMPLATE_PREFIX))
-            .and_then(|text| text.strip_suffix('}'));
-        let Some(name) = name else {
+        let Some(name) = reference.and_then(template_name) else {
             return match self.0.allow_untemplated_requests {
                 true => Ok(None),
                 false => Err("this LLM route only supports templated requests".to_owned()),
