@@ -210,6 +210,8 @@ def test_the_only_target_gets_its_own_long_ids_back(new_route: NewRoute, new_pro
         ("mistral", "mistral-large-latest", True, "medium", None, True),
         ("mistral", "mistral-large-latest", True, "none", None, True),
         ("vllm", "gpt-4", True, "medium", "medium", False),
+        ("xai", "grok-3-mini", True, "xhigh", "high", False),
+        ("xai", "grok-code-fast-1", True, "medium", None, True),
         ("xai", "grok-4", True, "medium", None, True),
     ],
 )

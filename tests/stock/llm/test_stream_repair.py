@@ -31,6 +31,11 @@ def whole(call: int, **fields: object) -> dict:
     return start(call, slice(None), **fields)
 
 
+def named(name: str, **fields: object) -> dict:
+    """A delta with a name, or a part of one, and no arguments."""
+    return {"tool_calls": [fields | {"function": {"name": name, "arguments": ""}}]}
+
+
 VALID = [start(0, index=0), start(1, index=1), rest(0, index=0), rest(1, index=1, id=None, type="function")]
 FAULTY = {
     "no index": [{"role": "assistant"} | whole(call, **SIGNATURE) for call in (0, 1)],
@@ -45,13 +50,19 @@ FAULTY = {
     "a type of null": [start(0, index=0), rest(0, index=0, type=None), whole(1, index=1)],
     "repeated ID and name": [start(0, index=0), start(0, slice(4, None), index=0), whole(1, index=1)],
     "repeated name": [start(0, index=0), piece(0, slice(4, None), index=0), whole(1, index=1)],
+    "a late name": [named("", index=0, id="call_0"), piece(0, index=0), whole(1, index=1)],
+    "a name in parts": [named("wea", index=0, id="call_0"), named("ther", index=0), piece(0, has_name=False, index=0), whole(1, index=1)],
+    "one ID": [whole(call, id="call_0") for call in (0, 1)],
+    "one ID with two indexes": [whole(call, id="call_0", index=call) for call in (0, 1)],
+    "repeated name without IDs": [piece(0, slice(4), index=0), piece(0, slice(4, None), index=0), piece(1, index=0)],
 }
+WITH_NEW_IDS = {"empty IDs", "one ID", "one ID with two indexes", "repeated name without IDs"}
 
 
-def stream(provider: Provider, deltas: list[dict]) -> bytes:
+def stream(provider: Provider, deltas: list[dict], role: str | None = "assistant") -> bytes:
     """Makes the provider send a greeting and these deltas. Returns the whole stream."""
     head = {"id": "c1", "created": 1, "model": "m", "object": "chat.completion.chunk"}
-    deltas = [{"role": "assistant", "content": provider.answer.pieces[0]}, *deltas, {}]
+    deltas = [{"role": role, "content": provider.answer.pieces[0]}, *deltas, {}]
     choices = [{"index": 0, "delta": delta, "finish_reason": None if delta else "stop"} for delta in deltas]
     events = [*(formats.event(head | {"choices": [choice]}) for choice in choices), b"data: [DONE]\n\n"]
     provider.chat = lambda *_: ({}, events)
@@ -70,13 +81,22 @@ def test_each_sdk_gets_both_calls(new_route: NewRoute, new_provider: NewProvider
     assert [(call.function.name, json.loads(call.function.arguments)) for call in calls] == CALLS
     assert (choice.message.role, choice.finish_reason) == ("assistant", "tool_calls")
     ids = [call.id for call in calls]
-    assert len(set(filter(None, ids))) == 2 if fault == "empty IDs" else ids == ["call_0", "call_1"]
+    assert len(set(filter(None, ids))) == 2 if fault in WITH_NEW_IDS else ids == ["call_0", "call_1"]
     if fault == "no index":
         assert all(call.extra_content == SIGNATURE["extra_content"] for call in calls)
 
     with route.anthropic.messages.stream(**REQUEST) as events:
         blocks = events.get_final_message().content
     assert [(block.name, block.input) for block in blocks[1:]] == CALLS
+    assert blocks[1].id != blocks[2].id
+
+
+def test_a_message_without_a_role_gets_one(new_route: NewRoute, new_provider: NewProvider) -> None:
+    provider = new_provider("openai")
+    stream(provider, [], role=None)
+
+    with new_route({"ai-proxy": provider.target()}).openai.chat.completions.stream(**REQUEST) as events:
+        assert events.get_final_completion().choices[0].message.role == "assistant"
 
 
 def test_the_thinking_of_mistral_stays_apart_from_its_text(new_route: NewRoute, new_provider: NewProvider) -> None:

@@ -52,19 +52,6 @@ pub struct ToolCall {
 }
 
 impl ToolCall {
-    /// Whether this piece of a stream may belong to a call that has started earlier. Some servers
-    /// repeat the ID and the name in each piece, and others give all calls one index, or none.
-    pub fn continues(&self, started: &Self) -> bool {
-        let has_same_index = self.index == started.index;
-        match (self.id.is_empty(), self.name.is_empty()) {
-            (true, true) => has_same_index || self.index.is_none(),
-            (false, true) if self.index.is_some() => has_same_index,
-            // A server that has IDs would send one for a new call.
-            (true, false) => has_same_index && self.index.is_some() && !started.id.is_empty(),
-            (false, _) => self.id == started.id && (has_same_index || self.index.is_none()),
-        }
-    }
-
     fn whole_arguments(&self) -> &str {
         if self.arguments.is_empty() {
             "{}"

@@ -145,10 +145,9 @@ const MISTRAL_EFFORTS: &[ModelEfforts] = &[
 ];
 
 const XAI_EFFORTS: &[ModelEfforts] = &[
-    ModelEfforts::new(
-        &["grok-4", "grok-4-*", "grok-4.20-0309*", "grok-build*"],
-        &[],
-    ),
+    ModelEfforts::new(&["grok-3-mini*"], &["low", "high"]),
+    ModelEfforts::new(&["grok-2*", "grok-3*", "grok-build*", "grok-code*"], &[]),
+    ModelEfforts::new(&["grok-4", "grok-4-*", "grok-4.20-0309*"], &[]),
     ModelEfforts::new(&["grok-4.3*"], NONE_TO_HIGH),
 ];
 

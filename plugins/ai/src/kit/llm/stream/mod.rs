@@ -1,5 +1,6 @@
 //! Streamed responses.
 
+mod calls;
 pub(super) mod frames;
 pub mod nesting;
 pub(super) mod relay;

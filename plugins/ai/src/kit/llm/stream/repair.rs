@@ -4,15 +4,13 @@
 //! delta to the earlier one. Many compatible servers number calls differently or not at all, and
 //! repeat the role, IDs and names. Events without such faults keep their bytes.
 
-use super::writer::MAX_CALLS;
+use super::calls::{PieceKind, StartedCalls};
 use crate::kit::llm::answer::{ToolCall, id_or_new};
 use crate::kit::llm::json::Json;
 use crate::kit::llm::provider_rules::{join_parts, remove_fields, set};
 
 /// Later answers of a stream aren't repaired. OpenAI allows this many for a request.
 const MAX_CHOICES: u64 = 128;
-/// IDs and names of calls are told apart by this many characters.
-const MAX_COMPARED: usize = 256;
 
 #[derive(Default)]
 pub struct ChatRepair {
@@ -24,8 +22,8 @@ pub struct ChatRepair {
 #[derive(Default)]
 struct ChoiceProgress {
     has_role: bool,
-    /// As the provider has started them, without arguments. The position is the client's index.
-    calls: Vec<ToolCall>,
+    /// The number of a call is the client's index.
+    calls: StartedCalls,
     has_repaired_calls: bool,
 }
 
@@ -52,8 +50,9 @@ impl ChatRepair {
 
 impl ChoiceProgress {
     fn repair(&mut self, choice: &mut Json) -> bool {
+        let is_last = !choice["finish_reason"].text().is_empty();
         let delta = choice.get_mut("delta");
-        let is_changed = delta.is_some_and(|delta| self.repair_delta(delta));
+        let is_changed = delta.is_some_and(|delta| self.repair_delta(delta, is_last));
 
         // Agents only run the tools after this reason. OpenAI itself sends `stop` after a call that
         // the client has forced, so a stream with valid calls keeps it.
@@ -64,11 +63,15 @@ impl ChoiceProgress {
         is_changed
     }
 
-    fn repair_delta(&mut self, delta: &mut Json) -> bool {
+    fn repair_delta(&mut self, delta: &mut Json, is_last: bool) -> bool {
         let mut is_changed = false;
         if !delta["role"].text().is_empty() {
             is_changed = self.has_role && remove_fields(delta, |name, _| name == "role");
             self.has_role = true;
+        } else if is_last && !self.has_role && delta.is_object() {
+            // The SDK for Node.js rejects a message without a role.
+            set(delta, "role", "assistant");
+            (self.has_role, is_changed) = (true, true);
         }
 
         // Mistral's reasoning models send a list of parts in place of the text.
@@ -91,25 +94,19 @@ impl ChoiceProgress {
     fn repair_call(&mut self, piece: &mut Json) -> bool {
         let call = ToolCall {
             index: piece["index"].count(),
-            id: format!("{:.MAX_COMPARED$}", piece["id"].text()),
-            name: format!("{:.MAX_COMPARED$}", piece["function.name"].text()),
-            arguments: String::new(),
+            id: piece["id"].text().to_owned(),
+            name: piece["function.name"].text().to_owned(),
+            arguments: match &piece["function.arguments"] {
+                object @ Json::Object(_) => object.to_string(),
+                other => other.text().to_owned(),
+            },
         };
-
-        let known = self
-            .calls
-            .iter()
-            .rposition(|started| call.continues(started));
-        let (position, mut is_changed) = match known {
-            Some(position) => (
-                position,
-                remove_repeated(piece, &call, &self.calls[position]),
-            ),
-            None if self.calls.len() < MAX_CALLS => {
-                self.calls.push(call);
-                (self.calls.len() - 1, complete_start(piece))
-            }
-            None => return false,
+        let Some((position, kind)) = self.calls.add(&call) else {
+            return false;
+        };
+        let mut is_changed = match kind {
+            PieceKind::Start { repeats_id } => complete_start(piece, repeats_id),
+            PieceKind::Continuation { repeats_name } => remove_repeated(piece, repeats_name),
         };
 
         if !piece["index"].is(position as u64) {
@@ -118,7 +115,7 @@ impl ChoiceProgress {
         }
         let arguments = piece.get_mut("function.arguments");
         if let Some(arguments) = arguments.filter(|arguments| arguments.is_object()) {
-            *arguments = arguments.to_string().into();
+            *arguments = call.arguments.into();
             is_changed = true;
         }
         is_changed
@@ -126,9 +123,9 @@ impl ChoiceProgress {
 }
 
 /// Adds what the first piece of a call must have. Returns whether anything was missing.
-fn complete_start(piece: &mut Json) -> bool {
+fn complete_start(piece: &mut Json, repeats_id: bool) -> bool {
     let (lacks_id, lacks_type) = (
-        piece["id"].text().is_empty(),
+        repeats_id || piece["id"].text().is_empty(),
         piece["type"].text().is_empty(),
     );
     if lacks_id {
@@ -140,9 +137,9 @@ fn complete_start(piece: &mut Json) -> bool {
     lacks_id || lacks_type
 }
 
-/// Removes what would spoil the first piece of a call from a later one, which `call` was read from.
-/// Returns whether there was anything.
-fn remove_repeated(piece: &mut Json, call: &ToolCall, started: &ToolCall) -> bool {
+/// Removes what would spoil the first piece of a call from a later one. Returns whether there was
+/// anything.
+fn remove_repeated(piece: &mut Json, repeats_name: bool) -> bool {
     // A type replaces the earlier one, even if it is null.
     let mut is_changed = remove_fields(piece, |name, value| match name {
         "id" => !value.text().is_empty(),
@@ -150,7 +147,6 @@ fn remove_repeated(piece: &mut Json, call: &ToolCall, started: &ToolCall) -> boo
         _ => false,
     });
 
-    let repeats_name = !call.name.is_empty() && call.name == started.name;
     if let Some(function) = piece.get_mut("function").filter(|_| repeats_name) {
         is_changed |= remove_fields(function, |name, _| name == "name");
     }

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use troop_http::sse;
 use troop_plugin::unix_now;
 
+use super::calls::{PieceKind, StartedCalls};
 use super::nesting::JsonNesting;
 use crate::kit::llm::answer::{
     AnswerPart, FinishReason, ToolCall, anthropic_message, id_or_new, thinking_block, tool_block,
@@ -16,8 +17,6 @@ use crate::kit::llm::convert::ApiFormat;
 use crate::kit::llm::json::{Json, object};
 use crate::kit::llm::tokens::Tokens;
 
-/// Maximum number of tool calls in a stream.
-pub(super) const MAX_CALLS: usize = 1024;
 /// Maximum size of what waits for the end of a call's arguments, in bytes.
 const MAX_WAITING: usize = 4 << 20;
 
@@ -26,6 +25,8 @@ pub struct StreamWriter {
     id: String,
     model: String,
     created: u64,
+    started: StartedCalls,
+    /// By the numbers that `started` has given them.
     calls: Vec<StreamedCall>,
     /// The kind of the last part.
     open: Option<BlockKind>,
@@ -70,6 +71,7 @@ impl StreamWriter {
             id: id_or_new(id, "msg"),
             model: model.to_owned(),
             created: unix_now().as_secs(),
+            started: StartedCalls::default(),
             calls: Vec::new(),
             open: None,
             blocks: 0,
@@ -94,7 +96,7 @@ impl StreamWriter {
             AnswerPart::Call(piece) => self.add_to_call(piece, out)?,
             other => self.waiting.push_back(WaitingPart::Other(other)),
         }
-        while !self.awaits_arguments() && self.write_next(out) {}
+        while !self.awaits_arguments() && !self.awaits_name() && self.write_next(out) {}
 
         if self.waiting.is_empty() {
             self.waiting_size = 0;
@@ -113,6 +115,16 @@ impl StreamWriter {
     fn awaits_arguments(&self) -> bool {
         self.client == ApiFormat::Messages
             && matches!(self.open, Some(BlockKind::Call(at)) if !self.calls[at].nesting.has_ended())
+    }
+
+    /// Whether the next block is a call whose name may still grow. Anthropic's format has the name
+    /// at the start of the block, and only there.
+    fn awaits_name(&self) -> bool {
+        let (Some(WaitingPart::Call(at)), 1) = (self.waiting.front(), self.waiting.len()) else {
+            return false;
+        };
+        let call = &self.calls[*at].call;
+        self.client == ApiFormat::Messages && (call.name.is_empty() || call.arguments.is_empty())
     }
 
     /// Writes the part that has waited longest. Returns false if there is none.
@@ -195,25 +207,32 @@ impl StreamWriter {
     }
 
     /// Takes the start of a call, or a piece of its arguments.
-    fn add_to_call(&mut self, piece: ToolCall, out: &mut Vec<u8>) -> Result<(), &'static str> {
-        let mut started = self.calls.iter();
-        let known = started.rposition(|started| piece.continues(&started.call));
-        let Some(at) = known else {
-            if self.calls.len() == MAX_CALLS {
-                return Err("the answer has more than 1024 tool calls");
+    fn add_to_call(&mut self, mut piece: ToolCall, out: &mut Vec<u8>) -> Result<(), &'static str> {
+        let added = self.started.add(&piece);
+        let (at, kind) = added.ok_or("the answer has more than 1024 tool calls")?;
+        let repeats_name = match kind {
+            PieceKind::Continuation { repeats_name } => repeats_name,
+            PieceKind::Start { repeats_id } => {
+                if repeats_id {
+                    piece.id.clear();
+                }
+                self.waiting.push_back(WaitingPart::Call(at));
+                self.calls.push(StreamedCall {
+                    call: piece,
+                    position: None,
+                    has_arguments: false,
+                    nesting: JsonNesting::default(),
+                });
+                return Ok(());
             }
-            self.waiting.push_back(WaitingPart::Call(self.calls.len()));
-            self.calls.push(StreamedCall {
-                call: piece,
-                position: None,
-                has_arguments: false,
-                nesting: JsonNesting::default(),
-            });
-            return Ok(());
         };
 
         if self.calls[at].position.is_none() {
-            self.calls[at].call.arguments.push_str(&piece.arguments);
+            let call = &mut self.calls[at].call;
+            if !repeats_name {
+                call.name.push_str(&piece.name);
+            }
+            call.arguments.push_str(&piece.arguments);
         } else if self.client != ApiFormat::Messages || self.open == Some(BlockKind::Call(at)) {
             self.write_arguments(at, &piece.arguments, out);
         } else if !piece.arguments.trim().is_empty() {
