@@ -381,6 +381,7 @@ impl AwsLambda {
             // the result of a failed function is its stack trace
             let infers = version == Some("2.0") && !has_failed;
             return match FunctionOutput::parse(&body, infers) {
+                Ok(_) if has_failed => hide_failure(x, &body),
                 Ok(output) => {
                     // for HEAD, unless the function sets it; AWS's value covers the whole result
                     headers.set("Content-Length", output.body.len().to_string());

@@ -283,6 +283,8 @@ fn functions_can_choose_the_response() {
     let (status, body, headers) = response(config.clone(), &own, result);
     assert_eq!((status, body.as_str()), (201, "x"));
     assert_eq!(values(&headers, "content-type"), ["text/plain"]);
+    let failed = [("X-Amz-Function-Error", "Unhandled")];
+    assert_eq!(response(config.clone(), &failed, result).0, 502);
     let (status, body, _) = response(config, &[], "{}");
     let body: Value = serde_json::from_str(&body).expect("JSON");
     let error = "could not JSON decode Lambda function response: statusCode validation failed";
