@@ -41,14 +41,13 @@ fn require_whole_configuration(connection: &NodeConnection) -> anyhow::Result<()
         return fail("this isn't a Troop node; for Kong, use 'troop config dump'");
     }
 
-    // A role that only includes some entities may not ask about the whole node.
-    let response = connection.call("GET", "/status/ready", "")?;
-    if response.status == 403 || root["troop_hides_secrets"] == true {
+    if root["troop_hides_entities"] == true || root["troop_hides_secrets"] == true {
         return fail(
             "a backup needs a role that reads all entities and secrets, such as read-only",
         );
     }
 
+    let response = connection.call("GET", "/status/ready", "")?;
     let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
     let message = body["message"].as_str().unwrap_or_default();
     let mut incomplete = [Readiness::Joining, Readiness::Removed].into_iter();

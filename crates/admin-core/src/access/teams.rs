@@ -66,6 +66,12 @@ impl AdminUser {
         merged.await.map_err(|_| AdminResponse::unexpected())
     }
 
+    /// Whether no list leaves out rows for the user. Team roles can't add to that.
+    pub fn may_read_all(&self) -> bool {
+        let mut entities = ENTITIES.iter().filter(|entity| entity.admin_api);
+        entities.all(|entity| self.may_read(entity.name))
+    }
+
     /// Whether the user sees the secrets of those rows of `entity` that belong to `parent`. A
     /// viewer only does for their own teams.
     pub fn sees_secrets_below(&self, parent: &Row, entity: &str, catalog: &Catalog) -> bool {

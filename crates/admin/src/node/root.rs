@@ -75,6 +75,9 @@ async fn root(call: AdminRequest) -> AdminResult {
     if call.user.as_ref().is_some_and(|user| user.is_viewer()) {
         body["troop_hides_secrets"] = true.into();
     }
+    if call.user.as_ref().is_some_and(|user| !user.may_read_all()) {
+        body["troop_hides_entities"] = true.into();
+    }
     if call.query.is_on("details") {
         body["details"] = json!({
             "searched_fields": SEARCHED,
