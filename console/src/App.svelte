@@ -1,6 +1,13 @@
 <script lang="ts">
   import { onMount } from "svelte";
-  import { checkSession, connection, signOut, watchConnection, ApiError } from "./api.svelte";
+  import {
+    checkRoles,
+    checkSession,
+    connection,
+    signOut,
+    watchConnection,
+    ApiError,
+  } from "./api.svelte";
   import { accepted } from "./confirm.svelte";
   import { capitalized, count, elapsed, number, timeOfDay } from "./format";
   import { formAt, formsOfPlugins, kindOf, kinds, type FormKind } from "./kinds";
@@ -53,6 +60,7 @@
   let search: ReturnType<typeof Search> | undefined = $state();
 
   const isClustered = $derived(node.info?.configuration.cluster === true);
+  const onlyAudits = $derived(hides("rbac_users") && connection.roles.includes("admin"));
   type Section = [path: string, name: string, icon: IconName, counted?: string];
   const sections: Section[] = $derived([
     ["", "Overview", "overview"],
@@ -65,6 +73,7 @@
     ["changes", "Changes", "changes"],
     ["cluster", isClustered ? "Cluster" : "Node", "cluster"],
     ...(hides("rbac_users") ? [] : [["users", "Users & roles", "users"] as Section]),
+    ...(onlyAudits ? [["audit", "Audit log", "users"] as Section] : []),
   ]);
   /** Pages that start afresh with each visit. They read the query only when they open. */
   const FORMS = ["explain", "create", "edit", "new"];
@@ -76,7 +85,7 @@
   const first = $derived(place.segments[0] ?? "");
   const current = $derived.by(() => {
     if (first === "new") return "services";
-    if (ADMIN_ACCESS.includes(first)) return "users";
+    if (ADMIN_ACCESS.includes(first)) return onlyAudits ? "audit" : "users";
     if (first !== "create" && first !== "edit") return kindOf(first)?.section ?? first;
     if (place.query.plugin) return "plugins";
     const parent = kinds.find((kind) => place.query[kind.path]);
@@ -118,7 +127,8 @@
     if (isReady && !connection.needsToken && !node.info) void start();
   });
   keepFresh(async () => {
-    if (node.info && !connection.needsToken && !isReadOnlyFollower()) await loadCounts();
+    if (!node.info || connection.needsToken || isReadOnlyFollower()) return;
+    await Promise.all([loadCounts(), connection.user && checkRoles()]);
   }, 60);
 
   const isSignedIn = $derived(
@@ -263,7 +273,17 @@
 {:else if isReady && isReadOnlyFollower()}
   <ReadOnlyFollower {brand} />
 {:else if isReady && node.info}
-  {#if connection.needsToken}<div class="cover"><SignIn {brand} /></div>{/if}
+  {#if connection.needsToken}
+    <!-- Only a dialog can be in front of the dialogs that are open. -->
+    <dialog
+      class="cover"
+      aria-label="Session"
+      onclose={({ currentTarget: own }) => own.isConnected && own.showModal()}
+      {@attach (own) => own.showModal()}
+    >
+      <div><SignIn {brand} /></div>
+    </dialog>
+  {/if}
   <a
     class="skip"
     href="#main"

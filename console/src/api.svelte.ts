@@ -4,6 +4,7 @@ import { untrack } from "svelte";
 import type { ItemOf, Page, PostResponseOf, ResponseOf } from "./endpoints";
 import { asRecord, idOf } from "./json";
 import type { Entity, ErrorBody } from "./responses";
+import { messageOf } from "./storeErrors";
 
 /** The path of the console, with a slash at the end. */
 export const base = new URL(document.baseURI).pathname;
@@ -90,8 +91,8 @@ export class ApiError extends Error {
 
   constructor(status: number, body: ErrorBody) {
     // a batch only says which of its requests was rejected
-    const reason = asRecord(body.results?.at(-1)?.body).message ?? body.message;
-    super(String(reason ?? `The gateway responded with ${status}`));
+    const reason = messageOf(asRecord(body.results?.at(-1)?.body)) ?? messageOf(body);
+    super(reason ?? `The gateway responded with ${status}`);
     this.status = status;
     this.body = body;
   }
@@ -436,12 +437,25 @@ async function readSession(): Promise<void> {
 
   connection.user = state.user;
   connection.isUnprotected = !!state.unprotected;
+  connection.needsToken = state.needs_token && !state.user;
+  keepRoles(state);
+}
+
+/** Notices that somebody has changed the user's roles. Other requests notice a session's end. */
+export async function checkRoles(): Promise<void> {
+  const [state] = await exchange<Session>(`${base}session`, { headers: sessionHeader() });
+  if (state.user !== connection.user || String(state.roles ?? []) === String(connection.roles))
+    return;
+  keepRoles(state);
+  connection.changes++;
+}
+
+function keepRoles(state: Session): void {
   [connection.roles, connection.writable] = [state.roles ?? [], state.writable ?? null];
   connection.hidden = state.hidden ?? [];
   connection.seesSecrets = state.sees_secrets ?? true;
   connection.includesAllRows = state.includes_all_rows ?? true;
   connection.tag = state.tag ?? null;
-  connection.needsToken = state.needs_token && !state.user;
 }
 
 /** Drops everything that the previous user has loaded, selected or edited. */

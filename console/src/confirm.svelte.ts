@@ -8,7 +8,9 @@ interface Question {
   /** `Disable key-auth`, which is also the name of the button. */
   action: string;
   effects: string[];
-  answer: (isConfirmed: boolean) => void;
+  /** The name of a second way to go on. */
+  other?: string;
+  answer: (chosen: string) => void;
 }
 export const asked = $state({ question: null as Question | null });
 
@@ -33,10 +35,15 @@ export function gistOf(effects: string[], items: unknown[] = []): string {
   return texts.sort().join("\n");
 }
 
+/** Asks if there are effects. Returns `yes`, `other`, or an empty text if the user cancels. */
+export async function answerTo(action: string, effects: string[], other?: string): Promise<string> {
+  if (!effects.length) return "yes";
+  return new Promise((answer) => (asked.question = { action, effects, other, answer }));
+}
+
 /** Asks if there are effects. */
 export async function accepted(action: string, effects: string[]): Promise<boolean> {
-  if (!effects.length) return true;
-  return new Promise((answer) => (asked.question = { action, effects, answer }));
+  return !!(await answerTo(action, effects));
 }
 
 /** The same, but asks again if the effects have changed while the question was open. */

@@ -2,6 +2,7 @@
 // bodies, as addresses end up in logs and in the browser's history.
 
 import { post, type ApiError } from "./api.svelte";
+import { date, DAY, minuteOf, seconds } from "./format";
 import type { SearchHit } from "./responses";
 import { mayFindKeys } from "./roles";
 import { isSecretName } from "./secrets";
@@ -70,6 +71,14 @@ export function plainQuery(request: string): string {
 /** The whole request that the search hands over to Explain. */
 export const handedOver = { request: "" };
 
+/** How long a key can stay valid, in seconds. */
+export const LIFETIMES: [string, number][] = [
+  ["1 hour", DAY / 24],
+  ["1 day", DAY],
+  ["7 days", 7 * DAY],
+  ["30 days", 30 * DAY],
+];
+
 /** A new random key of 128 bits. */
 export function newSecret(): string {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
@@ -107,6 +116,11 @@ export interface Pasted {
   owner?: SearchHit;
   /** Why it isn't searched for, if it may be a key. */
   refusal?: string;
+}
+
+/** Empty if the key that an owner was found by still works. */
+export function expiryOf({ expired_at: at }: SearchHit): string {
+  return at ? `The key expired on ${date(seconds(at))} at ${minuteOf(at)}` : "";
 }
 
 /** Finds out whether a text that was pasted into a search is a key, and whose. */

@@ -67,7 +67,8 @@ export function ago(time: number | string): string {
 /** For times that are only known to the hour. */
 export function hoursAgo(time: number | null): string {
   if (!time) return "Not seen";
-  return clock.coarse - time < 3600 ? "This hour" : ago(time);
+  if (clock.coarse - time < 3600) return "This hour";
+  return clock.coarse - time < 2 * 3600 ? "Last hour" : ago(time);
 }
 
 export function date(time: number): string {

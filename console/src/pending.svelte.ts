@@ -7,7 +7,9 @@ import { rejection, type BatchedRequest } from "./bulk";
 import { download } from "./document";
 import { newId } from "./credentials";
 import { asRecord, isRecord } from "./json";
+import { merge } from "./merge";
 import type { BatchResults, ChangedRow, DryRun } from "./responses";
+import { changes, complete, type Field } from "./schema";
 
 /** Requests that are sent at once: they don't change entities, or replace all of them. */
 const NEVER_QUEUED = /^\/(changes|cluster|config|debug|status)\b|\/(un)?healthy$/;
@@ -29,7 +31,16 @@ interface Read {
   respond: (answer: Answer | Promise<Answer>) => void;
 }
 
+/** What a form has made of an entity. */
+interface Edit {
+  fields: Field[];
+  before: Row;
+  after: Row;
+}
+
 class Pending {
+  /** The edits that the bodies of requests come from, to merge them with the changes of others. */
+  readonly edits = new WeakMap<Row, Edit>();
   private requests: BatchedRequest[] = $state.raw([]);
   /** Changes are added and applied one after another. */
   private queue: Promise<unknown> = Promise.resolve();
@@ -40,8 +51,12 @@ class Pending {
   isUnconfirmed = false;
   /** The dry run of all changes. Its `rows` are only the first of `total`. */
   outcome: DryRun = $state.raw({ rows: [], total: 0 });
-  /** The first change that the node now rejects. `outcome` is then from before that. */
-  misfit: { request: BatchedRequest; reason: string } | null = $state.raw(null);
+  /**
+   * The first change that the node now rejects, or that contradicts somebody else's. In that case,
+   * `overwrite` decides for this one.
+   */
+  misfit: { request: BatchedRequest; reason: string; overwrite?: () => void } | null =
+    $state.raw(null);
   private rows = $derived(new Map(this.outcome.rows.map((row) => [row.id, row])));
   private named = $derived(
     new Set(this.requests.map(({ path, body }) => body?.id ?? path.split("/").at(-1))),
@@ -112,8 +127,7 @@ class Pending {
       const [tried, response] = await this.tryAfter({ requests });
       for (const [at, read] of reads.entries()) {
         const found = tried.response?.results[at].body;
-        if (isRecord(found))
-          read.respond([found.id ? found : (found.consumer_group ?? found), response]);
+        if (isRecord(found)) read.respond([entityIn(found), response]);
         // dry runs leave out large responses
         else if (reads.length > 1) void this.readAll([read]);
         else read.respond(this.readLess(read.path));
@@ -174,6 +188,47 @@ class Pending {
     }
   }
 
+  /** Like `planAgain`, but what others have changed in the edited entities is kept. */
+  private async mergeAndPlan(): Promise<string | null> {
+    const [config, unmerged] = [await this.planAgain(), this.requests];
+    if (config === null) return null;
+
+    for (const [at, request] of unmerged.entries()) {
+      const edit = request.body && this.edits.get(request.body);
+      if (edit && !(await this.mergeEdit(at, edit))) return null;
+    }
+    return unmerged === this.requests ? config : this.planAgain();
+  }
+
+  /** Bases a change on its entity as it is now. Returns false if the user has to decide. */
+  private async mergeEdit(at: number, { fields, before, after }: Edit): Promise<boolean> {
+    const request = this.requests[at];
+    const [tried] = await send<TriedBatch>("POST", `/batch${DRY_RUN}`, {
+      requests: [{ method: "GET", path: request.path }],
+      assume: this.requests.slice(0, at),
+    });
+    const found = tried.response?.results[0].body;
+    // dry runs leave out large responses
+    if (!isRecord(found)) return true;
+
+    // the remaining time changes by itself
+    const stored = complete(fields, { ...entityIn(found), ttl: before.ttl });
+    if (!Object.keys(changes(fields, before, stored)).length) return true;
+
+    const { doc, clashes } = merge(fields, before, stored, after);
+    const overwrite = () => {
+      const body = changes(fields, stored, doc);
+      this.edits.set(body, { fields, before: stored, after: doc });
+      this.requests = this.requests.map((each) => (each === request ? { ...each, body } : each));
+      connection.changes++;
+    };
+    const paths = clashes.map(({ path }) => path).join(", ");
+    if (paths)
+      this.misfit = { request, reason: `Somebody else has changed ${paths} too.`, overwrite };
+    else overwrite();
+    return !paths;
+  }
+
   /** Discards only the change that no longer fits. */
   dropMisfit(): Promise<void> {
     return this.inTurn(async () => {
@@ -185,7 +240,7 @@ class Pending {
   /** Call this before `outcome` is shown. Returns whether others have changed it. */
   review(): Promise<boolean> {
     return this.inTurn(async () => {
-      await this.planAgain();
+      await this.mergeAndPlan();
       const hasChanged = this.needsReview;
       this.needsReview = false;
       return hasChanged;
@@ -195,7 +250,7 @@ class Pending {
   /** Passes the updated file to `use`. Returns false instead if the changes need a review. */
   private withFile(use: (config: string) => unknown): Promise<boolean> {
     return this.inTurn(async () => {
-      const config = await this.planAgain();
+      const config = await this.mergeAndPlan();
       if (config === null || this.needsReview) return false;
       await use(config);
       return true;
@@ -223,6 +278,11 @@ class Pending {
   }
 }
 export const pending = new Pending();
+
+/** A group comes together with its members. */
+function entityIn(body: Row): Row {
+  return body.id ? body : asRecord(body.consumer_group ?? body);
+}
 
 function rejected(error: unknown): never {
   throw rejection(error);

@@ -361,6 +361,8 @@ export type ErrorBody = {
   hint?: string;
   /** Why the Admin API is closed */
   outdated?: string;
+  /** The nodes that may know a request, but didn't respond */
+  missing_nodes?: string[];
   errors?: LocatedError[];
   warnings?: EntityWarning[];
   /** The position of the request that a batch has failed at */
@@ -954,6 +956,8 @@ export type Quota = {
   service: Reference | null;
   /** Set if each node counts by itself */
   node: Reference | null;
+  /** Set if the limit counts by credential */
+  credential?: Reference;
   /** In seconds */
   window: number;
   limit: number;
@@ -976,6 +980,8 @@ export type SearchHit = {
   id: string;
   name: string | null;
   text: string | null;
+  /** When the key of this consumer expired */
+  expired_at?: string;
   parents: {
     entity: string;
     id: string;

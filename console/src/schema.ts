@@ -243,7 +243,7 @@ export function compact(fields: Field[], value: Row, other: Row = value): Row {
 }
 
 /** Without list elements that are still empty. */
-function cleaned(value: unknown): unknown {
+export function cleaned(value: unknown): unknown {
   return Array.isArray(value) ? value.filter((item) => item !== null && item !== "") : value;
 }
 
@@ -305,7 +305,7 @@ function withSecrets(
   return start ? replace(value, field, value.slice(0, start)) : value;
 }
 
-function withAllSecrets(fields: Field[], value: Row, replace: Replace): Row {
+export function withAllSecrets(fields: Field[], value: Row, replace: Replace): Row {
   const entries = Object.entries(value).map(([name, own]) => {
     const field = fields.find((each) => each.name === name);
     return [name, withSecrets(field, own, replace)];

@@ -22,12 +22,17 @@ export function secretStart(text: string): number | undefined {
   }
 }
 
+/** Whether the list with this name has items such as `name:value`. */
+export function holdsPairs(field: string): boolean {
+  return /(headers|querystring|body|json)$/.test(field);
+}
+
 /** Whether an edit repeats a stored `name:value`, which can be a credential with any name. */
 export function repeatsPairs(edit: unknown, stored: unknown): boolean {
   if (!edit || !stored || typeof edit !== "object") return false;
   const before = new Map(Object.entries(stored));
   return Object.entries(edit).some(([name, own]) =>
-    Array.isArray(own) && /(headers|querystring|body|json)$/.test(name)
+    Array.isArray(own) && holdsPairs(name)
       ? own.some((item) => String(item).includes(":") && [before.get(name)].flat().includes(item))
       : repeatsPairs(own, before.get(name)),
   );

@@ -1,14 +1,11 @@
 // What several pages need: the node, counts for the navigation, messages.
 
 import { onDestroy } from "svelte";
-import { allowed, apiPath, connection, get, post, sentAt, writes } from "./api.svelte";
+import { allowed, apiPath, connection, get, sentAt, writes } from "./api.svelte";
 import type { ApiError } from "./api.svelte";
-import { stillAccepted } from "./confirm.svelte";
-import { effectsOfRevert } from "./effects";
 import type { Page } from "./endpoints";
 import { count, labelOf, nameOf, type Nameable } from "./format";
-import { summary } from "./parts/history/changes";
-import type { Change, ChangeList, DryRun, Entity, ForeignKey, NodeInfo } from "./responses";
+import type { Change, ChangeList, Entity, ForeignKey, NodeInfo } from "./responses";
 import { setSecretNames } from "./secrets";
 
 export const node = $state({
@@ -84,7 +81,7 @@ export function sayError(error: unknown): void {
 }
 
 /** The last change that was saved in this tab, and by whom. */
-let last: { change?: Change; user?: string | null } = {};
+export const lastSaved: { change?: Change; user?: string | null } = {};
 
 /** The change of a row that a request has made. None if it can't be told from another tab's. */
 async function ownChange(filter: string, response?: Response): Promise<Change | undefined> {
@@ -92,7 +89,7 @@ async function ownChange(filter: string, response?: Response): Promise<Change | 
   const path = `/changes?size=2&source=console&${filter}${user}`;
   const [newest, previous] = (await allowed(get<ChangeList>(path), { data: [] })).data;
   const sent = response && sentAt.get(response);
-  if (!sent || !previous || previous.id === last.change?.id) return newest;
+  if (!sent || !previous || previous.id === lastSaved.change?.id) return newest;
   // both may have been made since the request; durations don't need the clocks to agree
   const isAmbiguous = Date.parse(newest.at) - Date.parse(previous.at) <= Date.now() - sent;
   return isAmbiguous ? undefined : newest;
@@ -114,30 +111,9 @@ export async function saySaved(
   const others = missing === known.length ? known.join(", ") : count(missing, "node");
   const late = missing ? `. Not yet confirmed by ${others}.` : "";
   const text = nodes ? `${what} on ${nodes[0]} of ${nodes[1]} nodes${late}` : what;
-  last = { change: await ownChange(`${by}=${id}`, response), user: connection.user };
-  say({ text, undo: !!last.change });
-}
-
-/** Once its message has gone, the change is named in a question first. */
-export async function undoLast(): Promise<void> {
-  if (writes.divert) return say({ text: "Changes can't be undone with database = off" });
-  const { change, user } = last;
-  if (!change || user !== connection.user) return say({ text: "Nothing to undo" });
-  const named = toast.message?.undo ? [] : [`This reverts: ${summary(change)}`];
-  toast.message = null;
-  try {
-    const path = `/changes/${change.id}/revert`;
-    const preview = async () => [
-      ...named,
-      ...(await effectsOfRevert(await post<DryRun>(`${path}?dry_run=1`, {}))),
-    ];
-    if (!(await stillAccepted("Undo the change", preview))) return;
-    await post(path, {});
-    last = {};
-    say({ text: "Reverted" });
-  } catch (error) {
-    sayError(error);
-  }
+  const change = await ownChange(`${by}=${id}`, response);
+  Object.assign(lastSaved, { change, user: connection.user });
+  say({ text, undo: !!change });
 }
 
 const names = $state<Record<string, { key?: string; name: string }>>({});

@@ -101,7 +101,15 @@ export async function loadRequests(query: string): Promise<RecentRequest[] | nul
 
 /** Why a request has failed. The system's own words for a failed connection are on its page. */
 export function reasonOf(request?: RecentRequest): string {
-  return request?.unreachable ? "can't connect to the upstream" : (request?.reason ?? "");
+  if (request?.unreachable) return "can't connect to the upstream";
+  if (request && isUpstreamError(request))
+    return `the upstream responded with ${resultOf(request)}`;
+  return request?.reason ?? "";
+}
+
+/** For the gateway, a request is fine even if the upstream rejects it. */
+export function isUpstreamError({ outcome, status, reason }: RecentRequest): boolean {
+  return outcome === "ok" && status >= 400 && !reason;
 }
 
 /** The status that the client has received. Connections and sessions have none, so they get a word. */

@@ -1,15 +1,9 @@
 // The gateway's errors and warnings about an entity, and their places in a form.
 
 import { apiPath, post, type ApiError, type Row } from "./api.svelte";
-import { asList, isRecord } from "./json";
 import type { ErrorBody, LocatedError, Validation } from "./responses";
 import { setAt, valueAt, type Field } from "./schema";
-
-/** Kong's codes of errors. */
-const SCHEMA_VIOLATION = 2;
-export const UNIQUE_VIOLATION = 5;
-/** In a tree of errors, those about a whole record. */
-export const GENERAL = "@entity";
+import { errorsIn, GENERAL, SCHEMA_VIOLATION, UNIQUE_VIOLATION } from "./storeErrors";
 
 /** Checks an entity without saving it. Finds nothing if the user may not ask. */
 export async function validate(schema: string, entity: Row) {
@@ -31,25 +25,8 @@ export async function errorsOf(
   return found.length ? found : errorsIn(body.fields);
 }
 
-/** The errors of a tree, such as Kong's `fields`. */
-export function errorsIn(tree: unknown, path: string[] = []): LocatedError[] {
-  if (typeof tree === "string") {
-    return [{ fields: path.length ? [path.join(".")] : [], message: tree }];
-  }
-  return Object.entries(isRecord(tree) ? tree : asList(tree)).flatMap(([name, own]) =>
-    name === GENERAL
-      ? asList(own).flatMap((each) => errorsIn(each, path))
-      : errorsIn(own, [...path, name]),
-  );
-}
-
 export function messagesOf(tree: unknown): string[] {
   return errorsIn(tree).map(({ message }) => message);
-}
-
-/** `config.minute: expected a number` */
-export function located({ fields: [field = ""], message }: LocatedError): string {
-  return message.includes(field) ? message : `${field}: ${message}`;
 }
 
 /** Where a form shows an error of the field at a dotted path. Empty if it lacks that field. */

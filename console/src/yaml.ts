@@ -10,15 +10,26 @@ export function yaml(value: unknown): string {
   return isEmpty ? "" : dump(value, { noRefs: true, lineWidth: -1 });
 }
 
-/** Stands for the password in a file. It is random, so that no stored value contains it. */
-export const PASSWORD = `password${crypto.getRandomValues(new BigUint64Array(1))}`;
+/** This is random, so that no stored value contains it. */
+const MARK = `variable${crypto.getRandomValues(new BigUint64Array(1))}`;
+
+/**
+ * Stands for the variable `DECK_{name}` in the content of a `deckFile`. Its `#` makes YAML quote the
+ * text, so that a secret such as `1234` stays a string. A line break after it allows several lines.
+ */
+export function variable(name: string): string {
+  return `${MARK} #${name}#`;
+}
 
 /** A file for decK, which must not take stored values for variables and fill in secrets. */
 export function deckFile(content: Row): string {
   let text = yaml(content);
   // JSON is valid YAML, and has escape sequences in all strings
   if (text.includes("${{")) text = JSON.stringify(content, null, 2).replaceAll("${{", "\\u0024{{");
-  return text.replaceAll(PASSWORD, () => '${{ env "DECK_PASSWORD" }}');
+  return text.replace(new RegExp(`(^ +)?${MARK} #(\\w+)#`, "gm"), (_, indent = "", name) => {
+    const lines = indent && ` | indent ${indent.length}`;
+    return `${indent}\${{ env "DECK_${name}"${lines} }}`;
+  });
 }
 
 function loadYaml(text: string): unknown {

@@ -52,7 +52,7 @@ test("an export keeps the scopes of plugins, and the IDs of nameless entities", 
   assert.deepEqual(services, [
     { id, host: "a.test", routes: [{ name: "both", paths: ["/both"] }] },
   ]);
-  assert.match(text, /^# Without plugins of consumers/);
+  assert.match(text, /^# The consumers of clients, their credentials and plugins are left out/);
   await close(page);
 });
 
@@ -183,6 +183,43 @@ function held(page, url, act) {
   });
 }
 
+test("a rotation that is canceled too late shows its key", async () => {
+  await node.add("/consumers", { username: "rotating" });
+  await node.add("/consumers/rotating/key-auth-enc", { key: "old-key" });
+  await node.add("/routes", { name: "hashed", paths: ["/hashed"] });
+  await node.add("/routes/hashed/plugins", { name: "key-auth-enc" });
+  await node.add("/routes/hashed/plugins", {
+    name: "request-termination",
+    config: { status_code: 200 },
+  });
+
+  const page = await open(browser, node, "/consumers/rotating");
+  await page.getByRole("button", { name: "Rotate" }).click();
+  const respond = await held(page, "**/api/batch", () =>
+    page.getByRole("button", { name: "Add new key" }).click(),
+  );
+  await page.getByRole("button", { name: "Cancel" }).click();
+  await respond();
+
+  const apikey = await page.locator("dialog[open] .secret").innerText();
+  assert.equal((await fetch(`${node.proxy}/hashed`, { headers: { apikey } })).status, 200);
+  await close(page);
+});
+
+test("forms warn of a path that is taken, and reject one with a query", async () => {
+  await node.add("/routes", { name: "open-door", paths: ["/door"] });
+  await node.add("/routes", { name: "locked-door", paths: ["/gate"] });
+  const page = await open(browser, node, "/routes/locked-door/edit");
+  await page.locator("[id='entity.paths-0']").fill("/door");
+  await page.getByText("now go to the route open-door, which has the same path").waitFor();
+  await page.getByRole("button", { name: "Discard" }).click();
+
+  await page.goto(`${node.console}/new`);
+  await page.getByLabel("Path", { exact: true }).fill("/x?y=1");
+  await page.getByText("A route matches the path alone").waitFor();
+  await close(page);
+});
+
 test("secrets in lists and maps are hidden, and stay with their line", async () => {
   await node.add("/routes", { name: "login", paths: ["/login"] });
   const config = {
@@ -198,7 +235,7 @@ test("secrets in lists and maps are hidden, and stay with their line", async () 
   });
   const page = await open(browser, node, "/routes/login/yaml");
   assert.doesNotMatch(await page.getByRole("group", { name: "YAML" }).innerText(), /hush/);
-  assert.match(await downloaded(page, "Download"), /hush-log/);
+  assert.match(await downloaded(page, "Download with secrets"), /hush-log/);
 
   await page.goto(`${node.console}/plugins/${id}`);
   await page.locator("[id='config.client_secret-1'][type=password]").waitFor();

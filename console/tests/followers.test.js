@@ -4,7 +4,10 @@ import assert from "node:assert/strict";
 import { after, before } from "node:test";
 import { close, freePort, launch, open, problems, start, test } from "./support.js";
 
-const SECRET = { TROOP_CLUSTER_READ_ONLY_SECRET: "0123456789abcdef".repeat(4) };
+const SECRET = {
+  TROOP_CLUSTER_NAME: "shop",
+  TROOP_CLUSTER_READ_ONLY_SECRET: "0123456789abcdef".repeat(4),
+};
 
 let browser;
 before(async () => (browser = await launch()));
@@ -32,6 +35,7 @@ test("the page names the followers that are gone, and stays short with 500", asy
   await rows.filter({ hasText: /edge-1.*%\s*[\d.]+ MiB/s }).waitFor();
   await page.getByRole("button", { name: "Add node" }).click();
   await page.getByText(`:${address.split(":")[1]} \\ TROOP_CLUSTER_READ_ONLY_SECRET=`).waitFor();
+  await page.getByText("TROOP_CLUSTER_NAME=shop").waitFor();
   await page.keyboard.press("Escape");
 
   const ofFollower = await open(browser, followers[0], "/services");

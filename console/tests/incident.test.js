@@ -447,6 +447,7 @@ test("each kind of conflict offers what resolves it", async (t) => {
     await node.add("/services/shop/plugins", { name: "cors", config: { max_age: ttl } });
     await node.add("/upstreams/pool/targets", { target: "127.0.0.1:1" });
     await node.add("/consumers", { username: "twin" });
+    await node.add("/consumers", { username: "namesake", tags: [`team-${ttl}`] });
     await node.send("PATCH", "/key-auths/expiring", { ttl });
   }
   second.kill();
@@ -466,8 +467,13 @@ test("each kind of conflict offers what resolves it", async (t) => {
   await card(/Plugin cors\s+of service\s+shop/)
     .getByText("max_age: 2000")
     .waitFor();
-  await card("Consumer twin").getByRole("link", { name: "Edit and keep both" }).waitFor();
-  assert.equal(await page.getByRole("link", { name: "Edit and keep both" }).count(), 1);
+  await card("Consumer namesake").getByText("team-2000").waitFor();
+  await card("Consumer namesake").getByText("team-1000").waitFor();
+  await card("Consumer namesake").getByLabel("New username").fill("renamed");
+  await page.keyboard.press("Enter");
+  await card("Consumer namesake").waitFor({ state: "detached" });
+  assert.deepEqual((await first.get("/consumers/renamed")).tags, ["team-2000"]);
+  assert.equal(await page.getByRole("button", { name: "Rename and keep both" }).count(), 1);
   await card("Plugin cors").getByRole("link", { name: "cors" }).click();
   await page.getByRole("heading", { name: "Conflicts" }).waitFor({ state: "detached" });
   await page.getByRole("button", { name: "Delete", exact: true }).click();

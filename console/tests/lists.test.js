@@ -58,7 +58,8 @@ test("selected routes get a tag together, after a preview, and it can be undone"
 
 test("a plugin is added to all selected services, or to none", async () => {
   const page = await open(browser, node, "/services");
-  await select(page, ["payments", "checkout", "search"]);
+  await select(page, ["payments", "checkout", "suggest"]);
+  await page.getByRole("button", { name: "Also select the service search" }).click();
   await page.getByRole("link", { name: "Add plugin" }).click();
   await page.getByRole("heading", { name: "Add plugin to 2 services" }).waitFor();
   await page.getByRole("link", { name: /^rate-limiting Limits per/ }).click();
@@ -85,17 +86,21 @@ test("selected services can be disabled, and deleted with their routes", async (
   await node.add("/services", { name: "legacy", url: "http://legacy.test" });
   await node.add("/services/legacy/routes", { name: "soap", paths: ["/soap"] });
   const page = await open(browser, node, "/services");
-  await select(page, ["legacy"]);
+  const selectService = async () => {
+    await select(page, ["soap"]);
+    await page.getByRole("button", { name: "Also select the service legacy" }).click();
+  };
+  await selectService();
   await page.getByRole("button", { name: "Disable" }).click();
   await page.getByText("1 service updated").waitFor();
   await page.getByRole("button", { name: "Disable 1 service" }).click();
   await page.getByText("Disabled 1 service").waitFor();
   assert.equal((await node.get("/services/legacy")).enabled, false);
-  await select(page, ["legacy"]);
+  await selectService();
   await page.getByRole("button", { name: "Delete" }).click();
   await page.getByText("1 route and 1 service deleted").waitFor();
   await page.getByRole("button", { name: "Delete 2 entities" }).click();
-  await page.getByText("Deleted 1 service").waitFor();
+  await page.getByText("Deleted 1 route and 1 service").waitFor();
   assert.equal((await fetch(`${node.admin}/services/legacy`)).status, 404);
   await close(page);
 });
@@ -300,17 +305,36 @@ test("a route that was unticked is neither exported nor deleted", async (t) => {
 
   await page.getByRole("button", { name: "Delete", exact: true }).click();
   await page.getByRole("button", { name: "Delete 4 entities" }).click();
-  await page.getByText("Deleted 1 service and 3 routes").waitFor();
+  await page.getByText("Deleted 3 routes and 1 service").waitFor();
   const names = async (path) => (await own.get(path)).data.map(({ name }) => name);
   assert.deepEqual([await names("/services"), await names("/routes")], [["shop"], ["shop-read"]]);
   await close(page);
+});
+
+test("a service's only route is deleted without the service", async () => {
+  await node.add("/services", { name: "kept", url: "http://kept.test" });
+  await node.add("/services/kept/routes", { name: "only", paths: ["/only"] });
+  await node.add("/services/kept/plugins", { name: "key-auth" });
+  const page = await open(browser, node, "/services");
+  await select(page, ["only"]);
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await page.getByRole("dialog").getByText("Route only").waitFor();
+  await page.getByRole("button", { name: "Delete 1 entity" }).click();
+  await page.getByText("Deleted 1 route").waitFor();
+  assert.equal((await fetch(`${node.proxy}/only`)).status, 404);
+
+  await node.add("/services/kept/routes", { name: "next", paths: ["/next"] });
+  assert.equal((await fetch(`${node.proxy}/next`)).status, 401);
+  await close(page);
+  for (const path of ["/routes/next", "/services/kept"]) await node.send("DELETE", path);
 });
 
 test("disabling a selection doesn't name its routes", async () => {
   await node.add("/services", { name: "archive", url: "http://archive.test" });
   await node.add("/services/archive/routes", { name: "scans", paths: ["/scans"] });
   const page = await open(browser, node, "/services");
-  await select(page, ["archive"]);
+  await select(page, ["scans"]);
+  await page.getByRole("button", { name: "Also select the service archive" }).click();
   await page.getByText(/1 route.* selected/).waitFor();
   await page.getByRole("button", { name: "Disable" }).click();
   await page.getByRole("button", { name: "Disable 1 service", exact: true }).click();
@@ -326,7 +350,9 @@ test("an exported consumer keeps the ID that a plugin uses", async (t) => {
   await own.add("/plugins", { name: "key-auth", config: { anonymous: guest.id } });
   const page = await open(browser, own, "/consumers");
   await select(page, ["anna", "guest"]);
-  const file = await downloaded(page, "Export YAML");
+  await page.getByRole("button", { name: "Export YAML" }).click();
+  await page.getByText("The file has no credentials, groups and plugins").waitFor();
+  const file = await downloaded(page, /^Export$/);
   assert.ok(file.includes(guest.id) && !file.includes(anna.id), file);
   await close(page);
 });

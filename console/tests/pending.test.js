@@ -67,7 +67,7 @@ async function editPaths(page, path) {
   await waits(page, 1);
 }
 
-test("a deployment is only overwritten after a review that shows it", async (t) => {
+test("a deployment is merged with the waiting changes, after a review that shows it", async (t) => {
   const [node, page] = await begin(t, "/routes/cart");
   const deploy = (path) => node.add("/config", { config: FILE.replace("/cart", `/cart, ${path}`) });
   const review = page.getByRole("dialog", { name: "Changes to apply" });
@@ -85,7 +85,7 @@ test("a deployment is only overwritten after a review that shows it", async (t) 
   await review.getByText("Reloading or closing this page discards").waitFor();
   await review.getByRole("button", { name: "Apply 1 change" }).click();
   await review.waitFor({ state: "hidden" });
-  assert.deepEqual((await node.get("/routes/cart")).paths, ["/cart2"]);
+  assert.deepEqual((await node.get("/routes/cart")).paths, ["/cart2", "/pay"]);
   await close(page);
 });
 

@@ -72,9 +72,11 @@ test("the MCP tab approves tools as they were shown, and lists those of a consum
   await rpc(url, "bob", "tools/call", { name: "search" });
   await page.getByLabel("View as").fill("bob");
   await page.keyboard.press("Enter");
-  await page.getByText("bob sees 1 of 2 tools").waitFor();
+  await page.getByText("bob sees at most 1 of 2 tools").waitFor();
   await page
-    .getByRole("row", { name: "<b>notes</b> All callers 20/min per consumer 1 0" })
+    .getByRole("row", {
+      name: "<b>notes</b> Those with access to the route 20/min per consumer 1 0",
+    })
     .waitFor();
 
   tools[1].description = "Finds\u200b secrets";
@@ -88,6 +90,30 @@ test("the MCP tab approves tools as they were shown, and lists those of a consum
   await press("Approve");
   await page.getByText("Approved search").waitFor();
   assert.deepEqual(await listed("bob"), ["search"]);
+  await close(page);
+});
+
+test("the MCP tab includes what the route's other plugins require", async (t) => {
+  const server = await mcpServer([{ name: "read", description: "Reads a file" }]);
+  t.after(() => server.close());
+  const url = await serve("files", server, {
+    acl: { allow: ["staff"] },
+    "ai-mcp-proxy": { mode: "passthrough-listener" },
+  });
+  await node.add("/consumers/anna/acls", { group: "staff" });
+  assert.equal((await rpc(url, "anna", "tools/list")).tools.length, 1);
+  assert.equal((await fetch(url, { method: "POST", headers: { apikey: "bob" } })).status, 403);
+
+  const page = await open(browser, node, "/routes/files/mcp");
+  await page.locator(".facts").getByText("API key; allow: staff").waitFor();
+  for (const [name, text] of [
+    ["bob", "bob can't call this route: rejected by acl"],
+    ["anna", "anna sees 1 of 1 tool"],
+  ]) {
+    await page.getByLabel("View as").fill(name);
+    await page.keyboard.press("Enter");
+    await page.getByText(text).waitFor();
+  }
   await close(page);
 });
 

@@ -86,6 +86,26 @@ test("a pasted certificate fills in its SNIs", async () => {
   await close(page);
 });
 
+test("a certificate that is saved at once gets its SNIs too", async () => {
+  const { cert, key } = certificate(["quick.test"], 30);
+  const page = await open(browser, node, "/create/certificates");
+  await page.locator('[id="entity.cert"]').fill(cert);
+  await page.locator('[id="entity.key"]').fill(key);
+  await page.keyboard.press("Control+Enter");
+  await page.getByText("Created certificate").waitFor();
+  const { tls } = await node.add("/explain", { url: "https://quick.test/" });
+  assert.equal(tls.certificate.sni, "quick.test");
+  await close(page);
+});
+
+test("a search for rate limit opens the plain plugin", async () => {
+  const page = await open(browser, node, "/plugins?q=rate+limit");
+  await page.locator(".plug").first().waitFor();
+  await page.locator("[data-filter]").press("Enter");
+  await page.waitForURL(/plugins\/rate-limiting$/);
+  await close(page);
+});
+
 test("rejections don't push failures out of the recent errors", async () => {
   await fetch(`${node.proxy}/prod?apikey=s3cret`);
   for (let sent = 0; sent < 12; sent++) await fetch(`${node.proxy}/prod`);

@@ -186,6 +186,9 @@ test("a viewer sees that there is a key, but the browser never gets it", async (
   const received = async () => (await Promise.all(bodies)).join();
   await until("the key is listed", async () => (await received()).includes('"key":"******"'));
   assert.ok(!(await received()).includes("s3cret"));
+  const row = page.getByRole("row", { name: /^key-auth/ });
+  await row.waitFor();
+  assert.equal(await row.getByRole("button", { name: "Copy" }).count(), 0);
   await close(page);
 });
 

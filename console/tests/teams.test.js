@@ -157,9 +157,136 @@ test("a team role and its user are made in the console, and the audit log has th
   assert.equal((await call("GET", "/services", undefined, token)).status, 401);
 
   await page.getByRole("link", { name: "Audit log" }).click();
+  await page.locator("tr", { hasText: /root\s*updated user search-ci/ }).waitFor();
+  assert.ok(!(await page.locator("main").textContent()).includes(token));
+  await page.getByRole("link", { name: "Writes" }).click();
   await page.locator("tr", { hasText: /root\s*PATCH \/rbac\/users/ }).waitFor();
   assert.ok(!(await page.locator("main").textContent()).includes(token));
   await close(page);
+});
+
+test("the audit log says who has deleted a key, and leaves out dry runs", async () => {
+  await add("/consumers", { username: "globex" });
+  await add("/consumers/globex/key-auth", { key: "globex-key" });
+  await call("DELETE", "/consumers/globex?dry_run=1");
+  assert.equal((await fetch(`${node.proxy}/mail?apikey=globex-key`)).status, 200);
+  await call("DELETE", "/consumers/globex", undefined, tokenOf("admin"));
+  assert.equal((await fetch(`${node.proxy}/mail?apikey=globex-key`)).status, 401);
+
+  const page = await openAs("admin", "/");
+  await page.getByRole("link", { name: "Audit log" }).click();
+  const rows = page.locator("tbody tr");
+  await rows.nth(1).waitFor();
+  await page.getByRole("searchbox").fill("deleted key globex");
+  await rows.nth(1).waitFor({ state: "detached" });
+  assert.match(await rows.innerText(), /admin\s+deleted API key \w+ of consumer globex/);
+  assert.deepEqual(await problems(page), []);
+
+  await page.getByLabel("Until").fill("2020-01-01T00:00");
+  await page.getByText("No entries").waitFor();
+  await close(page);
+});
+
+test("the only super-admin can't be locked out, and built-in roles aren't replaced", async () => {
+  const page = await openAs("root", "/users");
+  await page.getByRole("button", { name: "Disable root" }).click();
+  await page.getByText("You are the only super-admin").first().waitFor();
+  assert.equal((await call("GET", "/rbac/users")).status, 200);
+
+  await page.getByRole("link", { name: "Roles", exact: true }).click();
+  await page.getByRole("cell", { name: "viewer", exact: true }).waitFor();
+  await page.getByRole("button", { name: "New team role" }).click();
+  await page.getByLabel("Tag").fill("viewer");
+  await page.getByRole("button", { name: "Add role" }).click();
+  await page.getByText("There already is a role viewer").waitFor();
+  await close(page);
+});
+
+test("a team reverts its part of a batch that has changed two teams", async () => {
+  const requests = ["shop", "bank"].map((team) => ({
+    method: "PATCH",
+    path: `/services/${team}-api`,
+    body: { retries: 9 },
+  }));
+  assert.ok((await call("POST", "/batch", { requests })).ok);
+  const [{ id }] = (await (await call("GET", "/changes")).json()).data;
+
+  const page = await openAs("team", `/changes/${id}`);
+  await page.getByRole("button", { name: "Revert change" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Revert", exact: true }).click();
+  await page.locator(".toast", { hasText: "Reverted" }).waitFor();
+  const retriesOf = async ({ path }) => (await (await call("GET", path)).json()).retries;
+  assert.deepEqual(await Promise.all(requests.map(retriesOf)), [5, 9]);
+  await close(page);
+});
+
+test("an expired token is shown and replaced, and a new role needs no reload", async () => {
+  await add("/rbac/users", { name: "late", roles: "viewer", user_token: tokenOf("late") });
+  const own = await openAs("late", "/");
+  await own.locator(".foot", { hasText: "viewer" }).waitFor();
+  await add("/rbac/users/late/roles", { roles: "admin" });
+  await own.evaluate(() => dispatchEvent(new Event("visibilitychange")));
+  await own.getByRole("link", { name: "Audit log" }).waitFor();
+
+  // The end of the session must not be hidden behind an open dialog.
+  await own.keyboard.press("?");
+  await own.getByRole("dialog", { name: "Keyboard shortcuts" }).waitFor();
+  await call("PATCH", "/rbac/users/late", { expires_at: 1_000_000_000 });
+  await own.getByText("Your session has ended").waitFor();
+
+  const page = await openAs("root", "/users?q=late");
+  await page.getByText(/The token expired on .* 2001/).waitFor();
+  await page.getByRole("button", { name: "Replace token of late" }).click();
+  const token = await page.locator("dialog[open] .secret").innerText();
+  await page.getByRole("button", { name: "Replace token", exact: true }).click();
+  await page.getByText("Replaced the token of late").waitFor();
+  assert.equal((await call("GET", "/services", undefined, tokenOf("late"))).status, 401);
+
+  await own.getByLabel("Token", { exact: true }).fill(token);
+  await own.getByRole("button", { name: "Sign in", exact: true }).click();
+  await own.getByText("Your session has ended").waitFor({ state: "detached" });
+  await close(own);
+
+  await page.getByRole("button", { name: "New user" }).click();
+  await page.getByLabel("Name", { exact: true }).fill("late");
+  await page.getByRole("checkbox", { name: "viewer" }).check();
+  await page.getByRole("button", { name: "Add user" }).click();
+  await page.getByText("Another entity already has this name").waitFor();
+  await close(page);
+});
+
+test("a team takes its route out of service, and brings it back", async () => {
+  const page = await openAs("team", "/services");
+  for (const [action, status] of [
+    ["Disable", 503],
+    ["Enable", 200],
+  ]) {
+    await page.getByRole("checkbox", { name: "Select shop-route" }).check();
+    await page.getByRole("button", { name: action, exact: true }).click();
+    await page.getByRole("button", { name: `${action} 1 route` }).click();
+    await page.getByText(`${action}d 1 route`).waitFor();
+    await page.getByRole("row", { name: new RegExp(`${action}d shop-route`, "i") }).waitFor();
+
+    node.kill();
+    await node.restart();
+    assert.equal((await fetch(`${node.proxy}/shop`)).status, status);
+  }
+  await close(page);
+});
+
+test("a team is told what its export lacks, and a viewer gets no secrets", async () => {
+  const config = { add: { headers: ["Authorization:s3cret"] } };
+  await add("/routes/shop-route/plugins", { name: "request-transformer", config, tags: ["shop"] });
+  const team = await openAs("team", "/routes/shop-route/yaml");
+  await team.locator(".note", { hasText: "its routes may be public" }).waitFor();
+  await close(team);
+
+  const viewer = await openAs("viewer", "/routes/shop-route/yaml");
+  const text = await viewer.getByRole("group", { name: "YAML" }).innerText();
+  assert.match(text, /env "DECK_REQUEST_TRANSFORMER_/);
+  assert.doesNotMatch(text, /\*\*\*|s3cret/);
+  assert.equal(await viewer.getByRole("button", { name: "with secrets" }).count(), 0);
+  await close(viewer);
 });
 
 test("a consumer's quota is shown, and can be reset", async () => {

@@ -70,6 +70,8 @@ fn requests_and_the_entities_that_they_change_are_logged() {
     );
     assert_eq!(consumer["request_id"], request_id.as_str());
     assert!(!format!("{requests:?}{objects:?}").contains("s3cret-key"));
+    let detailed = entries(&node, "/audit/objects?details=1", 2);
+    assert_eq!(detailed[0]["place"], "of consumer anna");
     let page = node.admin.get("/audit/requests?size=3").expect(200);
     let rest = node
         .admin

@@ -697,8 +697,13 @@ fn summaries_call_entities_as_people_do() {
     let made = rcgen::generate_simple_self_signed(["shop.test".to_owned()]).expect("valid");
     let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
     let certificate = json!({"cert": cert, "key": key, "snis": ["shop.test"]});
-    node.admin.add("/certificates", certificate);
+    let added = node.admin.add("/certificates", certificate);
     assert!(latest().contains("Certificate shop.test created; 1 other entity"));
+
+    let path = format!("/certificates/{}", id(&added));
+    let snis = json!({"snis": ["shop.test", "www.shop.test"]});
+    node.admin.patch(&path, snis).expect(200);
+    assert!(latest().contains("www.shop.test created"), "{}", latest());
 }
 
 #[test]

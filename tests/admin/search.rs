@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use schema::EntityType;
 use serde_json::{Value, json};
-use support::avoid_end_of_minute;
+use support::{avoid_end_of_minute, wait_for};
 use troop::model::Consumer;
 use troop_catalog::{Catalog, Row};
 use uuid::Uuid;
@@ -150,6 +150,21 @@ fn the_owner_of_a_credential_is_found() {
         assert_eq!(owner["name"] == "anna", !expected.is_null());
     }
     node.admin.post("/search", json!({})).expect(400);
+}
+
+#[test]
+fn the_owner_of_an_expired_key_is_found() {
+    let node = InMemoryNode::start();
+    node.admin.add("/consumers", json!({"username": "anna"}));
+    let key = json!({"key": "old-key", "ttl": 1});
+    node.admin.add("/consumers/anna/key-auth", key);
+
+    wait_for("the key has expired", || {
+        let request = json!({"credential": "old-key"});
+        let found = node.admin.post("/search", request).expect(200);
+        assert_eq!(found["data"][0]["name"], "anna");
+        found["data"][0]["expired_at"].is_string()
+    });
 }
 
 #[test]

@@ -85,6 +85,57 @@ fn a_reset_lets_only_its_consumer_through_again() {
     }
 }
 
+#[test]
+fn limits_by_credential_are_listed_and_reset() {
+    let upstream = Upstream::respond(|_| Response::ok("").with("X-Kong-Limit", "sms=1"));
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("key-auth", json!({}));
+    let keys = ["anna", "bob"].map(|name| {
+        node.admin.add("/consumers", json!({"username": name}));
+        let path = format!("/consumers/{name}/key-auth");
+        node.admin.add(&path, json!({"key": name}))
+    });
+
+    let advanced = |limit: u64| {
+        json!({"limit": [limit], "window_size": [YEAR], "sync_rate": -1,
+            "identifier": "credential"})
+    };
+    let responses = json!({"limits": {"sms": {"year": 1}}, "block_on_first_violation": true,
+        "limit_by": "credential"});
+    for (kind, config) in [
+        (
+            "rate-limiting",
+            json!({"year": 1, "limit_by": "credential"}),
+        ),
+        ("rate-limiting-advanced", advanced(1)),
+        ("graphql-rate-limiting-advanced", advanced(3)),
+        ("response-ratelimiting", responses),
+    ] {
+        let plugin = node.add_plugin(kind, config);
+        let status = |name: &str| {
+            let path = format!("/?apikey={name}");
+            node.proxy.post(&path, json!({"query": "{ a }"})).status
+        };
+        let assert_use_is_listed = || {
+            wait_for(&format!("{kind} lists what was used"), || {
+                let quota = &node.admin.get("/consumers/anna/quotas").expect(200)["data"][0];
+                quota["credential"]["id"] == keys[0]["id"] && quota["used"].as_f64() > Some(0.0)
+            });
+        };
+        for name in ["anna", "bob"] {
+            wait_for("the limit is reached", || status(name) == 429);
+        }
+        assert_use_is_listed();
+
+        node.admin.delete("/consumers/anna/quotas").expect(204);
+        assert_eq!([status("anna"), status("bob")], [200, 429], "{kind}");
+        assert_use_is_listed();
+
+        let id = plugin["id"].as_str().expect("an ID");
+        node.admin.delete(&format!("/plugins/{id}")).expect(204);
+    }
+}
+
 /// Exhausts one of two limits on the costs of responses, and reads both.
 fn assert_costs_are_listed(mut config: Value) {
     let upstream = Upstream::respond(|_| Response::ok("").with("X-Kong-Limit", "video=2, sms=1"));

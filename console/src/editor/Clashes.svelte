@@ -2,16 +2,10 @@
   import type { Row } from "../api.svelte";
   import { idOf } from "../json";
   import { kindOf } from "../kinds";
+  import type { Clash } from "../merge";
   import { readable, same, setAt, settings, valueAt, type Field } from "../schema";
   import { nameBy } from "../state.svelte";
 
-  /** A field that somebody else has changed too. */
-  export interface Clash {
-    path: string;
-    field: Field;
-    theirs: unknown;
-    yours: unknown;
-  }
   /** Both values of each field, side by side. The chosen one is in the document. */
   let { clashes, doc = $bindable() }: { clashes: Clash[]; doc: Row } = $props();
 
@@ -40,7 +34,12 @@
   <p class="mid">Choose what to keep, and save again. All other changes are merged.</p>
   {#each clashes as clash (clash.path)}
     <fieldset>
-      <legend class="label">{clash.field.title} <code>{clash.path}</code></legend>
+      <legend class="label">
+        {clash.field.title} <code>{clash.path}</code>
+        {#if text(clash.field, clash.theirs) === text(clash.field, clash.yours)}
+          <span class="mid">The difference is in a secret, or in a part that isn't shown.</span>
+        {/if}
+      </legend>
       {#each SIDES as [side, title]}
         <label class="opt">
           <input

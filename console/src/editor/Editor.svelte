@@ -1,7 +1,6 @@
 <script lang="ts">
   import { onDestroy, onMount, tick, untrack } from "svelte";
   import { count, nameOf } from "../format";
-  import { asList } from "../json";
   import { kindOf, pageOf } from "../kinds";
   import Copy from "../parts/common/Copy.svelte";
   import Diff from "../parts/history/Diff.svelte";
@@ -18,7 +17,6 @@
   import Hints from "./Hints.svelte";
   import Preview from "./Preview.svelte";
   import { Saving } from "./saving.svelte";
-  import { serverNamesOf } from "./serverNames";
   import TextView from "./TextView.svelte";
 
   /** Creates or edits an entity: as a form made from its schema, as YAML or as JSON. */
@@ -41,20 +39,10 @@
   // loads the names before anything is copied
   $effect(() => void named(draft.fields, draft.snapshot));
 
-  // Without SNIs, a server certificate would be saved unused. They are suggested once for each
-  // certificate, so that people can remove them from a client certificate.
-  let suggestedFor: unknown;
   $effect(() => {
-    const { cert, key } = draft.doc;
-    const isWanted = () => !asList(draft.doc.snis).some(Boolean) && draft.format === "form";
-    if (draft.kind.path !== "certificates" || !draft.isNew || !cert || !key) return;
-    if (cert === suggestedFor || !untrack(isWanted)) return;
-
-    return afterPause(async (isCurrent) => {
-      const names = await serverNamesOf(cert, key);
-      if (!isCurrent() || !isWanted() || saving.isSaving) return;
-      [draft.doc.snis, suggestedFor] = [names, cert];
-    });
+    void [draft.doc.cert, draft.doc.key];
+    if (!untrack(() => draft.lacksServerNames())) return;
+    return afterPause(() => draft.suggestServerNames(() => !saving.isSaving));
   });
 
   async function open() {

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { located } from "../validation";
+  import { located } from "../storeErrors";
   import FieldHint from "./FieldHint.svelte";
   import type { Saving } from "./saving.svelte";
 

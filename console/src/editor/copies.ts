@@ -3,17 +3,19 @@
 import { newId } from "../credentials";
 import { curl } from "../curl";
 import { keyOf } from "../kinds";
+import { merge } from "../merge";
 import { named } from "../parts/entities/named";
 import { compact, complete, patched } from "../schema";
-import { deck, needsId, PASSWORD } from "../yaml";
+import { deck, needsId, variable } from "../yaml";
 import type { Draft } from "./draft.svelte";
 
 export function forDeck(draft: Draft): string {
   const { kind, isNew, parent, targets, fields, loaded, snapshot, body, fixedName, id } = draft;
   // as on saving, the changes of others stay
+  const edited = patched(fields, draft.before, body);
   const merged = isNew
     ? snapshot
-    : compact(fields, patched(fields, complete(fields, loaded), body));
+    : compact(fields, merge(fields, draft.before, complete(fields, loaded), edited).doc);
   const entity = named(
     fields,
     { ...(fixedName && { name: fixedName }), ...merged },
@@ -23,7 +25,7 @@ export function forDeck(draft: Draft): string {
   if (needsId(kind.path, entity)) entity.id = id ?? newId();
   // the saved password is a hash, which would become the new password
   if (kind.path === "basic-auth" && !isNew && !body.password) {
-    entity.password = PASSWORD;
+    entity.password = variable("PASSWORD");
   }
   const copies = targets.map(({ path, row }) => ({
     ...entity,

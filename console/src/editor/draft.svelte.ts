@@ -18,6 +18,7 @@ import { expandUrl, partsOfUrl } from "../shorthands";
 import { node } from "../state.svelte";
 import { parse, yaml, type Parent } from "../yaml";
 import { hidesText } from "./links";
+import { serverNamesOf } from "./serverNames";
 import { documentOf, UnknownFields } from "./typed";
 
 export interface EditorProps {
@@ -92,6 +93,8 @@ export class Draft {
   shownIds = new Map<string, string>();
   /** Whether the text was pasted or cleared, and may lack the scope that the document keeps. */
   hasPasted = false;
+  /** The certificate whose host names were filled in. */
+  suggestedFor: unknown;
 
   isService = $derived(this.kind.schema === "services");
   isVault = $derived(this.kind.schema === "vaults");
@@ -213,6 +216,24 @@ export class Draft {
     const service = await allowed(get<Service>(this.path.replace(/\/routes$/, "")), null);
     const protocols = service && protocolsFor(service.protocol);
     return { ...ownFields(), ...(protocols && { protocols, strip_path: false }) };
+  }
+
+  /**
+   * Without SNIs, a server certificate would be saved unused. They are suggested once for each
+   * certificate, so that people can remove them from a client certificate.
+   */
+  lacksServerNames(): boolean {
+    const { cert, key, snis } = this.doc;
+    const isNewPair = this.kind.path === "certificates" && this.isNew && !!cert && !!key;
+    const isUnnamed = cert !== this.suggestedFor && !asList(snis).some(Boolean);
+    return isNewPair && isUnnamed && this.format === "form";
+  }
+
+  async suggestServerNames(mayEdit = () => true) {
+    const { cert, key } = this.doc;
+    const names = await serverNamesOf(cert, key);
+    if (cert !== this.doc.cert || !this.lacksServerNames() || !mayEdit()) return;
+    [this.doc.snis, this.suggestedFor] = [names, cert];
   }
 
   /** Takes another stored version as the one that the edits are compared with. */

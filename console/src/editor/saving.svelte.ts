@@ -5,15 +5,15 @@ import { all, ApiError, apiPath, get, request, UNCONFIRMED, writes, type Row } f
 import { rejection } from "../bulk";
 import { idOf } from "../json";
 import { kindOf, SCOPE } from "../kinds";
+import { merge, type Clash } from "../merge";
 import { focus } from "../parts/forms/focus";
 import { pending } from "../pending.svelte";
 import type { BatchResult, Entity, LocatedError } from "../responses";
 import { release } from "../router.svelte";
-import { changes, complete, overlap, patched } from "../schema";
-import { setAt, valueAt } from "../schema";
+import { changes, complete, overlap, patched, valueAt } from "../schema";
 import { say, sayError, saySaved } from "../state.svelte";
-import { errorsOf, located, placeOf, treeOf, UNIQUE_VIOLATION } from "../validation";
-import type { Clash } from "./Clashes.svelte";
+import { located, UNIQUE_VIOLATION } from "../storeErrors";
+import { errorsOf, placeOf, treeOf } from "../validation";
 import { isConfirmed } from "./confirmation";
 import type { Draft } from "./draft.svelte";
 
@@ -85,6 +85,9 @@ export class Saving {
   async update(): Promise<[Entity, Response]> {
     const { draft } = this;
     const edits = $state.snapshot(draft.body);
+    const { fields, before } = draft;
+    pending.edits.set(edits, { fields, before, after: $state.snapshot(draft.doc) });
+
     const headers: Record<string, string> = draft.version ? { "If-Match": draft.version } : {};
     return request("PATCH", draft.path, edits, headers).catch((error: ApiError) => {
       if (error.status === 0 || error.status >= 500) this.unconfirmed = edits;
@@ -123,6 +126,7 @@ export class Saving {
         });
       }
       await draft.resolve();
+      if (draft.lacksServerNames()) await draft.suggestServerNames();
       if (draft.doc.hash_secret && !draft.doc.client_secret) {
         const message = "Enter a secret: only its hash is stored, so a generated one would be lost";
         throw new ApiError(400, { message, fields: { client_secret: message } });
@@ -153,24 +157,16 @@ export class Saving {
     }
   }
 
-  /** Changes to different fields are merged. Others are for people to decide. */
+  /** Changes to different fields and items are merged. Others are for people to decide. */
   async merge() {
     const { draft } = this;
     const [row, response] = await request("GET", draft.path);
-    const [theirs, yours] = [complete(draft.fields, row), $state.snapshot(draft.doc)];
-    const edits = $state.snapshot(draft.body);
+    const theirs = complete(draft.fields, row);
+    const { doc, clashes } = merge(draft.fields, draft.before, theirs, $state.snapshot(draft.doc));
     draft.version = response.headers.get("ETag") ?? "";
-    this.clashes = overlap(draft.fields, edits, changes(draft.fields, draft.before, theirs)).map(
-      ([path, field]) => ({
-        path,
-        field,
-        theirs: valueAt(theirs, path),
-        yours: valueAt(yours, path),
-      }),
-    );
     draft.rebase(theirs);
-    draft.doc = patched(draft.fields, structuredClone(theirs), edits);
-    for (const clash of this.clashes) setAt(draft.doc, clash.path, structuredClone(clash.yours));
+    [draft.doc, this.clashes] = [doc, clashes];
+
     if (!this.clashes.length) {
       draft.show(draft.format);
       this.isSaving = false;

@@ -1,44 +1,42 @@
 <script lang="ts">
-  import { get } from "../api.svelte";
-  import { dayOf, timeOfDay, utc } from "../format";
+  import { date, timeOfDay, utc } from "../format";
   import { ownName } from "../live.svelte";
   import Empty from "../parts/lists/Empty.svelte";
+  import Filter from "../parts/lists/Filter.svelte";
   import Paging from "../parts/lists/Paging.svelte";
   import AccessTabs from "../parts/users/AccessTabs.svelte";
-  import { place, withQuery } from "../router.svelte";
+  import { readChanges, readRequests, type AuditPage, type AuditRow } from "../parts/users/audit";
+  import { place, replace, withQuery } from "../router.svelte";
   import { keepFresh, mayHavePeers } from "../state.svelte";
 
-  // The requests to this node's Admin API, newest first.
+  // What was changed through this node's Admin API, or its requests, newest first.
 
-  interface AuditEntry {
-    request_timestamp: number;
-    rbac_user_name: string | null;
-    client_ip: string | null;
-    method: string;
-    path: string;
-    status: number;
-    payload: string | null;
-  }
-  /** `hint` is only there while the log is off. */
-  type AuditPage = { data: AuditEntry[]; offset?: string; hint?: string };
-
+  const VIEWS = { "": "Entities", writes: "Writes", all: "All requests" };
+  const BOUNDS = { after: "From", before: "Until" };
   const PAGE_SIZE = "200";
-  /** Most entries are reads, so it can take several pages to find some changes. */
+  /** The gateway can only filter by time, so it can take several pages to find some entries. */
   const [MIN_ROWS, MAX_PAGES] = [25, 25];
 
-  const showsReads = $derived(place.query.reads === "1");
-  let page = $state.raw<AuditPage | null>(null);
+  const view = $derived(place.query.view ?? "");
+  let page = $state.raw<AuditPage<AuditRow> | null>(null);
 
   const loading = keepFresh(async () => {
-    const withReads = showsReads;
-    let found: AuditPage = { data: [], offset: place.query.offset };
-    for (let pages = 0; pages < MAX_PAGES; pages++) {
-      const { offset } = found;
-      const query = new URLSearchParams({ size: PAGE_SIZE, ...(offset && { offset }) });
-      const next = await get<AuditPage>(`/audit/requests?${query}`);
+    const [shown, words] = [view, (place.query.q ?? "").toLowerCase().split(/\s+/)];
+    const matches = ({ user, text, details }: AuditRow) =>
+      words.every((word) => [user, text, details].join(" ").toLowerCase().includes(word));
+    const times = Object.keys(BOUNDS)
+      .filter((bound) => Date.parse(place.query[bound]))
+      .map((bound) => [bound, String(Math.floor(Date.parse(place.query[bound]) / 1000))]);
 
-      const wanted = next.data.filter(({ method }) => withReads || method !== "GET");
-      found = { ...next, data: [...found.data, ...wanted] };
+    let found: AuditPage<AuditRow> = { data: [], offset: place.query.offset };
+    for (let pages = 0; pages < MAX_PAGES; pages++) {
+      const query = new URLSearchParams([["size", PAGE_SIZE], ...times]);
+      if (found.offset) query.set("offset", found.offset);
+      const next = await (shown
+        ? readRequests(String(query), shown === "all")
+        : readChanges(String(query)));
+
+      found = { ...next, data: [...found.data, ...next.data.filter(matches)] };
       if (!found.offset || found.data.length >= MIN_ROWS) break;
     }
     page = found;
@@ -48,10 +46,24 @@
 <AccessTabs />
 {#if !page?.hint}
   <div class="bar">
+    <Filter label="Search by user or entity" />
     <span class="seg" role="group" aria-label="Entries">
-      <a href={withQuery({ reads: "", offset: "" })} aria-current={!showsReads}>Without reads</a>
-      <a href={withQuery({ reads: "1", offset: "" })} aria-current={showsReads}>All requests</a>
+      {#each Object.entries(VIEWS) as [name, title]}
+        <a href={withQuery({ view: name, offset: "" })} aria-current={view === name}>{title}</a>
+      {/each}
     </span>
+    {#each Object.entries(BOUNDS) as [bound, title]}
+      <label class="row mid">
+        {title}
+        <input
+          class="input"
+          type="datetime-local"
+          value={place.query[bound] ?? ""}
+          onchange={(event) =>
+            replace(withQuery({ [bound]: event.currentTarget.value, offset: "" }))}
+        />
+      </label>
+    {/each}
     {#if mayHavePeers()}
       <span class="dim small">This is the log of {ownName()}. Each node keeps its own.</span>
     {/if}
@@ -64,27 +76,27 @@
       <tr>
         <th scope="col">Time</th>
         <th scope="col">User</th>
-        <th scope="col" class="flex">Request</th>
-        <th scope="col" class="above-900">Client</th>
-        <th scope="col" class="num">Status</th>
+        <th scope="col" class="flex">{view ? "Request" : "Change"}</th>
+        {#if view}
+          <th scope="col" class="above-900">Client</th>
+          <th scope="col" class="num">Status</th>
+        {/if}
       </tr>
     </thead>
     <tbody>
-      {#each page.data as entry}
-        {const at = $derived(entry.request_timestamp)}
+      {#each page.data as { at, user, text, details, client, status = 0 }}
         <tr>
-          <td title={utc(at)}><span class="above-900">{`${dayOf(at)}, `}</span>{timeOfDay(at)}</td>
-          <td class="capped">{entry.rbac_user_name ?? "–"}</td>
+          <td title={utc(at)}>{date(at)}, {timeOfDay(at)}</td>
+          <td class="capped">{user ?? "–"}</td>
           <td class="flex wrapped">
-            {#if entry.payload}
-              <details>
-                <summary><code>{entry.method} {entry.path}</code></summary>
-                <code class="mid">{entry.payload}</code>
-              </details>
-            {:else}<code>{entry.method} {entry.path}</code>{/if}
+            {#if details}
+              <details><summary>{text}</summary><code class="mid">{details}</code></details>
+            {:else}{text}{/if}
           </td>
-          <td class="dim above-900">{entry.client_ip ?? "–"}</td>
-          <td class={["num", { warn: entry.status >= 400 }]}>{entry.status}</td>
+          {#if view}
+            <td class="dim above-900">{client ?? "–"}</td>
+            <td class={["num", { warn: status >= 400 }]}>{status}</td>
+          {/if}
         </tr>
       {/each}
     </tbody>
@@ -98,7 +110,7 @@
           To record each request to the Admin API, set <code>audit_log = on</code> and restart the node.
         </p>
       {:else}<h2>
-          {page?.offset ? "Only reads so far. There are older entries." : "No entries"}
+          {page?.offset ? "Nothing found so far. There are older entries." : "No entries"}
         </h2>{/if}
     </Empty>
   </div>

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { all, allowed, apiPath, get, oneAtATime, type ApiError } from "../api.svelte";
+  import { connection, all, allowed, apiPath, get, oneAtATime, type ApiError } from "../api.svelte";
   import { gatewayTime } from "../clock.svelte";
   import { capitalized, count, dayOf, labelOf, number, timeOfDay, utc } from "../format";
   import { kindOf, kinds, noun, pageOf } from "../kinds";
@@ -20,6 +20,7 @@
   import Icon from "../parts/common/Icon.svelte";
   import Impact from "../parts/history/Impact.svelte";
   import { downloadTable } from "../parts/lists/export";
+  import { blocked } from "../roles";
   import PastConfig from "../parts/history/PastConfig.svelte";
   import Revert from "../parts/history/Revert.svelte";
   import Status from "../parts/common/Status.svelte";
@@ -295,6 +296,9 @@
     type="button"
     class="btn"
     onclick={() => past.open(Math.max((gatewayTime() - 3_600) * 1000, Date.parse(since) || 0))}
+    {@attach blocked(
+      connection.includesAllRows ? "" : "This needs a role that includes all entities",
+    )}
   >
     <Icon name="changes" />View past config
   </button>
@@ -422,6 +426,9 @@
           {#if !firstOwner(shown.rows)}<Revert
               id={shown.id}
               group={first.group}
+              part={shown.total === 1 && !connection.includesAllRows
+                ? { id: shown.rows[0].id, name: nameOfChanged(shown.rows[0]) }
+                : undefined}
               about={shown.rows[0] && { kind: shown.rows[0].entity, entity: shown.rows[0].id }}
               done={(made) => go(to("changes", made))}
             />{/if}

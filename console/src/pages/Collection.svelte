@@ -20,7 +20,8 @@
   import { perWindow } from "../limits";
   import ConsumerPanel from "../parts/entities/ConsumerPanel.svelte";
   import Empty from "../parts/lists/Empty.svelte";
-  import { downloadTable, EXPORTED, exportSelected, usageHeading } from "../parts/lists/export";
+  import { EXPORTED, exportSelected } from "../parts/lists/deckExport";
+  import { downloadTable, usageHeading } from "../parts/lists/export";
   import Filter from "../parts/lists/Filter.svelte";
   import NodeProblems from "../parts/cluster/NodeProblems.svelte";
   import Icon from "../parts/common/Icon.svelte";
@@ -75,7 +76,7 @@
   };
   /** Whether the user may read what a view is about. */
   function isKnown(key: string): boolean {
-    return key === "near" ? !seesPart() : key === "inactive" || !hides("credentials");
+    return key === "near" ? !seesPart() : key === "inactive" || !seesPart("credentials");
   }
   const view = $derived(
     isConsumers && isKnown(place.query.view) ? VIEWS[place.query.view] : undefined,

@@ -5,7 +5,7 @@
   import { UUID } from "../credentials";
   import { formsOfPlugins, kindOf, kinds, noun, pageOf, SCOPE, type FormSubject } from "../kinds";
   import Editor from "../editor/Editor.svelte";
-  import { entryOf } from "../parts/lists/export";
+  import { entryOf } from "../parts/lists/deckExport";
   import Top from "../parts/common/Top.svelte";
   import type { Entity } from "../responses";
   import { go, place, to } from "../router.svelte";

@@ -16,6 +16,7 @@
   import TextInput from "../parts/forms/TextInput.svelte";
   import Top from "../parts/common/Top.svelte";
   import Unserved from "../parts/entities/Unserved.svelte";
+  import { pending } from "../pending.svelte";
   import type {
     ConsideredRoute,
     EffectivePlugin,
@@ -23,12 +24,14 @@
     ExplainedService,
     Explanation,
     Listener,
+    RecentRequest,
     Route,
   } from "../responses";
   import { go, place, replace, to, withQuery } from "../router.svelte";
   import { isStream, listenersOf } from "../routes";
   import { keepFresh, node } from "../state.svelte";
   import { METHODS } from "../schema";
+  import { reasonOf, resultOf } from "../traffic";
   import { messagesOf, validate } from "../validation";
   import { validityOf } from "../validity";
   import Owner from "../parts/common/Owner.svelte";
@@ -49,6 +52,15 @@
   let lastBody: Row;
   /** The route that an example was made for, if it doesn't get it. */
   let missed = $state.raw<Route | null>(null);
+
+  /** The real request that this one stands for. Its credentials weren't recorded. */
+  let recorded = $state.raw<RecentRequest>();
+  if (place.query.request) {
+    get<RecentRequest>(apiPath`/requests/${place.query.request}`).then(
+      (request) => (recorded = request),
+      () => {},
+    );
+  }
 
   if (place.query.route) void fill(place.query.route);
   else if (asked) void explain();
@@ -151,6 +163,7 @@
         client_ip: client,
         consumer: maybeSecret(consumer) ? "" : consumer,
         route: "",
+        ...(event && { request: "" }),
       }),
     );
     await ask(body);
@@ -313,6 +326,15 @@
   </div>
   {#if error}<p class="err" role="alert">{error}</p>{/if}
 </form>
+{#if recorded && place.query.request && reasonOf(recorded)}
+  <p class="note warn gap-x">
+    <b>The real request got {resultOf(recorded)}: {reasonOf(recorded)}.</b>
+    Its credentials and headers weren't recorded, so the result below can differ.
+  </p>
+{/if}
+{#if found && pending.size}
+  <p class="note warn gap-x">This doesn't include the changes that aren't applied yet.</p>
+{/if}
 {#if missed && found?.route?.id !== missed.id}
   <Unserved route={missed}>
     <p class="note warn gap-x">

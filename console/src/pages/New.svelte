@@ -23,11 +23,12 @@
   import { ownName as nodeName } from "../live.svelte";
   import Copy from "../parts/common/Copy.svelte";
   import { commandFor } from "../parts/forms/trial";
-  import { entryOf } from "../parts/lists/export";
+  import { entryOf } from "../parts/lists/deckExport";
   import { focus } from "../parts/forms/focus";
   import Icon from "../parts/common/Icon.svelte";
   import { isOwnProxy, mistakesOf } from "../parts/forms/mistakes";
   import Status from "../parts/common/Status.svelte";
+  import { isTwin, rivalText, routeFor } from "../parts/forms/takenPath";
   import TextInput from "../parts/forms/TextInput.svelte";
   import Top from "../parts/common/Top.svelte";
   import { pending } from "../pending.svelte";
@@ -39,7 +40,8 @@
   import { partsOfUrl } from "../shorthands";
   import { isDbless, labelBy, mayHavePeers, saySaved } from "../state.svelte";
   import { afterPause } from "../typing";
-  import { errorsIn, located, messagesOf, validate } from "../validation";
+  import { errorsIn, located } from "../storeErrors";
+  import { messagesOf, validate } from "../validation";
   import { deckFile } from "../yaml";
 
   /** What clients need to send, with the plugin that checks it. */
@@ -129,6 +131,7 @@
   const name = $derived(ownName || (/^\d+$/.test(suggested) ? `service-${suggested}` : suggested));
   const ownPath = $derived(/^[/~]/.test(path) ? path : `/${path}`);
   const isPattern = $derived(path.startsWith("~"));
+  const hasQuery = $derived(!isPattern && /[?#]/.test(path));
   const hosts = $derived(host.split(/[\s,]+/).filter(Boolean));
   const groups = $derived(
     group
@@ -340,19 +343,7 @@
     });
   });
 
-  /** The route that gets the test request. Who can't ask for that finds own ones with its path. */
-  async function currentRoute(own = ""): Promise<Route | null> {
-    if (connection.includesAllRows) {
-      const url = `http://${testHost || "localhost"}${ownPath}`;
-      const { route } = await post("/explain", {
-        url,
-        ...(isGrpc && { method: "POST", headers: { "Content-Type": "application/grpc" } }),
-      });
-      return route && get(`/routes/${route.id}`);
-    }
-    const routes = await all<Route>(apiPath`/routes?q=${ownPath}`);
-    return routes.find((route) => route.id !== own && isTwin(route)) ?? null;
-  }
+  const match = $derived({ path: ownPath, hosts, isGrpc });
 
   /**
    * A route that shares requests with the new one, other than the test request: one with the same
@@ -364,12 +355,8 @@
     const isShadowed = (route: Route) =>
       hosts.length && !route.hosts?.length && route.paths?.some(isWithin);
     const sharesPath = (route: Route) =>
-      isTwin(route) || (route.paths?.includes(ownPath) && route.hosts?.includes(hosts[0]));
+      isTwin(route, match) || (route.paths?.includes(ownPath) && route.hosts?.includes(hosts[0]));
     return routes.find(isShadowed) ?? routes.find(sharesPath) ?? null;
-  }
-
-  function isTwin(route: Route): boolean {
-    return !!route.paths?.includes(ownPath) && String(route.hosts ?? []) === String(hosts);
   }
 
   $effect(() => {
@@ -378,13 +365,14 @@
     const isPlain = !isPattern && hosts.length < 2 && !hostProblem;
     if (!(hasUrl || path || host) || created || !isPlain) return;
     return afterPause(async (isCurrent) => {
-      const found = await Promise.all([currentRoute(), overlappingRoute()]);
+      const found = await Promise.all([routeFor(match), overlappingRoute()]);
       if (!isCurrent()) return;
       // the gateway only explains the routes that are in effect
       const waiting = pending.outcome.rows.flatMap(({ entity, after }) =>
         entity === "routes" && after ? [after as Route] : [],
       );
-      [taken, overlapping] = [waiting.find(isTwin) ?? found[0], found[1]];
+      const twin = waiting.find((route) => isTwin(route, match));
+      [taken, overlapping] = [twin ?? found[0], found[1]];
       isFree = !taken && !overlapping && !waiting.length && connection.includesAllRows;
     });
   });
@@ -422,7 +410,7 @@
 
   /** Goes to a mistake that the gateway wouldn't reject, and returns whether there is one. */
   function focusError(): boolean {
-    return (isUnsupported || !!limitProblem) && focus(form, "[aria-invalid=true]");
+    return (isUnsupported || hasQuery || !!limitProblem) && focus(form, "[aria-invalid=true]");
   }
 
   async function create(event: Event) {
@@ -433,7 +421,7 @@
       const [route, response] = await save();
       if (!route) return;
       const isKnown = !isPattern && !writes.divert;
-      const found = isKnown ? await currentRoute(route.id).catch(() => null) : null;
+      const found = isKnown ? await routeFor(match, route.id).catch(() => null) : null;
       refusal = isKnown && !isGrpc ? await tryTest().catch(() => null) : null;
       [created, rival] = [route, found?.id === route.id ? null : found];
       await tick();
@@ -494,6 +482,7 @@
     ...(isUnsupported && { url: URL_ERRORS.protocol + (isMcp ? "" : OTHER_PROTOCOLS) }),
     ...(hasLargePort && { url: URL_ERRORS.port }),
     ...(hostProblem && { host: hostProblem }),
+    ...(hasQuery && { path: "A route matches the path alone. Remove the part from ? or # on." }),
     ...(limitProblem && { limit: limitProblem }),
   });
 
@@ -633,10 +622,8 @@
         {:else if taken}
           <span class="warn">
             <Status is="warn" label="Note" />
-            These requests {pending.affects(taken.id) ? "will go" : "now go"} to the route
-            {labelBy("routes", taken)}{isTwin(taken)
-              ? ", which has the same path and may keep its requests"
-              : ""}
+            These requests {pending.affects(taken.id) ? "will go" : "now go"} to
+            {rivalText(taken, match)}
           </span> ·
         {:else if isFree && !errors.host && !errors.path}
           <span class="ok"><Icon name="check" /> Available</span> ·

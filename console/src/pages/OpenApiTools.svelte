@@ -8,6 +8,7 @@
   import { idOf } from "../json";
   import { pageOf } from "../kinds";
   import Top from "../parts/common/Top.svelte";
+  import SamePath from "../parts/forms/SamePath.svelte";
   import TextInput from "../parts/forms/TextInput.svelte";
   import Operations from "../parts/mcp/Operations.svelte";
   import type { BatchResults, OpenApiConversion, Route } from "../responses";
@@ -171,6 +172,7 @@
         <label for="api-path">Path for clients</label>
         <TextInput id="api-path" class="input code" placeholder={path} bind:value={ownPath} />
       </div>
+      <SamePath route={{ paths: [path] }} />
       <label class="row spaced">
         <input type="checkbox" bind:checked={needsKey} />Clients need the API key of a consumer
       </label>

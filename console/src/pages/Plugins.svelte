@@ -61,10 +61,14 @@
     ),
   );
 
-  /** Opens the plugin with the name that was typed, or else the first match. */
+  /** Opens the shortest name that starts with what was typed, or else the first match. */
   function pick() {
     const names = shelves.flatMap(({ plugins }) => plugins.map(({ name }) => name));
-    const picked = names.find((name) => name === place.query.q.trim().toLowerCase()) ?? names[0];
+    const typed = place.query.q.trim().toLowerCase().replaceAll(" ", "-");
+    const closest = names
+      .filter((name) => name.startsWith(typed))
+      .sort((a, b) => a.length - b.length);
+    const picked = closest[0] ?? names[0];
     if (picked) go(to("create", "plugins", picked) + query);
   }
 

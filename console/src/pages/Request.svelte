@@ -1,6 +1,6 @@
 <script lang="ts">
-  import { apiPath, get } from "../api.svelte";
-  import { capitalized, dayOf, duration, timeOfDay, utc } from "../format";
+  import { apiPath, get, type ApiError } from "../api.svelte";
+  import { capitalized, dayOf, duration, joined, timeOfDay, utc } from "../format";
   import { pageOf } from "../kinds";
   import { health } from "../live.svelte";
   import Icon from "../parts/common/Icon.svelte";
@@ -10,7 +10,7 @@
   import { place, to } from "../router.svelte";
   import { trafficWords } from "../routes";
   import { keepFresh, labelBy } from "../state.svelte";
-  import { reasonOf, resultOf } from "../traffic";
+  import { isUpstreamError, reasonOf, resultOf } from "../traffic";
 
   /** A recent request: what happened to it, and why. */
   const [, id] = place.segments;
@@ -22,12 +22,15 @@
   let request = $state.raw<RecentRequest | null>(null);
   let error = $state("");
   let isGone = $state(false);
+  /** The nodes that may know the request, but didn't respond. */
+  let missing: string[] = $state.raw([]);
 
   keepFresh(async () => {
-    if (request || isGone) return;
+    if (request || (isGone && !missing.length)) return;
     await get<RecentRequest>(apiPath`/requests/${id}`).then(
       (found) => ([request, error] = [found, ""]),
-      (failure) => ([error, isGone] = [failure.message, failure.status === 404]),
+      ({ message, status, body }: ApiError) =>
+        ([error, isGone, missing] = [message, status === 404, body.missing_nodes ?? []]),
     );
   });
 
@@ -46,6 +49,7 @@
       ? `${to("explain")}?${new URLSearchParams({
           url: `${scheme}://${request.host}${request.path}`,
           method: request.method ?? "GET",
+          request: request.id,
           ...(request.client_ip && { client_ip: request.client_ip }),
           ...(request.consumer?.name && { consumer: request.consumer.id }),
         })}`
@@ -61,20 +65,29 @@
 
 <Top {title} path={[["Requests", to("requests")]]} />
 {#if error && !isGone}<p class="note bad gap-x" role="alert">{error}</p>
+{:else if error && missing.length}
+  <div class="void">
+    <h1>{joined(missing)} didn't respond</h1>
+    <p class="mid">The request may have gone there. No other node knows it.</p>
+  </div>
 {:else if error}
   <div class="void">
     <h1>This request isn't known any more</h1>
-    <p class="mid">The gateway remembers the latest requests that failed or were rejected.</p>
+    <p class="mid">
+      The gateway remembers the latest requests that failed or that it rejected, and a sample of the
+      others.
+    </p>
     {#if health.hasUnseenPeers}<p class="mid">
         Another node with the same database may know it.
       </p>{/if}
   </div>
 {:else if request}
+  {const outcome = $derived(isUpstreamError(request) ? "rejected" : request.outcome)}
   <div class="pad title">
     <div class="row grow">
       <Status
-        is={request.outcome === "failed" ? "bad" : request.outcome === "ok" ? "ok" : "warn"}
-        label={request.outcome}
+        is={outcome === "failed" ? "bad" : outcome === "ok" ? "ok" : "warn"}
+        label={outcome}
       />
       <h1 class="cut">{title}</h1>
       <span class={["chip", { bad: request.outcome === "failed" }]}>{resultOf(request)}</span>

@@ -2,6 +2,7 @@
   import { get } from "../api.svelte";
   import { kindOf, pageOf } from "../kinds";
   import { health } from "../live.svelte";
+  import Icon from "../parts/common/Icon.svelte";
   import RequestTable from "../parts/common/RequestTable.svelte";
   import Tabs from "../parts/common/Tabs.svelte";
   import Top from "../parts/common/Top.svelte";
@@ -10,7 +11,7 @@
   import Paging from "../parts/lists/Paging.svelte";
   import type { RequestList } from "../responses";
   import { none } from "../roles";
-  import { place, withQuery } from "../router.svelte";
+  import { go, place, replace, to, withQuery } from "../router.svelte";
   import { keepFresh, nameBy } from "../state.svelte";
 
   /** The requests that the nodes remember, including those that matched no route. */
@@ -19,19 +20,29 @@
     ["failed", "Failed"],
     ["rejected", "Rejected"],
     ["canceled", "Canceled"],
-    ["ok", "Successful"],
+    ["ok", "Forwarded"],
   ];
   const SCOPES = ["route", "service", "consumer"];
   const PAGE_SIZE = "100";
+  const STATUS_LENGTH = 3;
 
+  let wanted = $derived(place.query.status ?? "");
   let list = $state.raw<RequestList | null>(null);
   const loading = keepFresh(async () => {
     const query = new URLSearchParams({ size: PAGE_SIZE });
-    for (const name of [...SCOPES, "outcome", "offset"]) {
+    for (const name of [...SCOPES, "outcome", "status", "offset"]) {
       if (place.query[name]) query.set(name, place.query[name]);
     }
     list = await get<RequestList>(`/requests?${query}`);
   }, 5);
+
+  /** Opens the request with an ID, or lists those with a status. */
+  function find(event: SubmitEvent) {
+    event.preventDefault();
+    const text = wanted.trim().toLowerCase();
+    if (text.length > STATUS_LENGTH) go(to("requests", text));
+    else replace(withQuery({ status: text, offset: "" }));
+  }
 </script>
 
 <Top title="Requests" />
@@ -44,6 +55,17 @@
   }))}
 />
 <div class="bar small">
+  <form class="filter" onsubmit={find}>
+    <Icon name="search" />
+    <input
+      data-filter
+      aria-label="Request ID or status"
+      placeholder="Request ID, 504 or 5xx"
+      pattern={"\\s*([1-5](\\d\\d|xx)|[\\da-fA-F]{32})\\s*"}
+      title="A request ID, or a status such as 504 or 5xx"
+      bind:value={wanted}
+    />
+  </form>
   {#each SCOPES.filter((scope) => place.query[scope]) as scope}
     {const id = $derived(place.query[scope])}
     {const { path, key } = $derived(kindOf(`${scope}s`)!)}

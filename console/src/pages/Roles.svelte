@@ -4,7 +4,7 @@
   import Icon from "../parts/common/Icon.svelte";
   import Empty from "../parts/lists/Empty.svelte";
   import AccessTabs from "../parts/users/AccessTabs.svelte";
-  import FormDialog from "../parts/users/FormDialog.svelte";
+  import FormDialog from "../parts/forms/FormDialog.svelte";
   import { changesAccess, loadPermissions, type Role } from "../parts/users/rbac";
   import { keepFresh, say, saySaved, sayError } from "../state.svelte";
 
@@ -28,6 +28,9 @@
   let tag: string | undefined = $state();
 
   async function addTeam() {
+    // A role with the name of a built-in one would replace it.
+    if (roles.some(({ name }) => name === tag)) throw new Error(`There already is a role ${tag}`);
+
     const comment = `The entities with the tag ${tag}`;
     const { id } = await post<Role>("/rbac/roles", { name: tag, comment });
 

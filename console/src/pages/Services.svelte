@@ -3,9 +3,9 @@
   import { SvelteSet } from "svelte/reactivity";
   import { innerWidth } from "svelte/reactivity/window";
   import { all, allowed, connection, get, post } from "../api.svelte";
+  import { disabledRoutes } from "../bulk";
   import { gatewayTime } from "../clock.svelte";
   import { isUrl } from "../credentials";
-  import { download } from "../document";
   import {
     capitalized,
     count,
@@ -27,7 +27,8 @@
   import { limitsOf } from "../limits";
   import { health, problemOf } from "../live.svelte";
   import Bulk from "../parts/lists/Bulk.svelte";
-  import { downloadTable, exported, exportSelected, usageHeading } from "../parts/lists/export";
+  import { exportEntities, exportSelected } from "../parts/lists/deckExport";
+  import { downloadTable, usageHeading } from "../parts/lists/export";
   import FailedCell from "../parts/lists/FailedCell.svelte";
   import Filter from "../parts/lists/Filter.svelte";
   import Gap from "../parts/lists/Gap.svelte";
@@ -56,7 +57,7 @@
   import { otherConditions, matchOf, addressesOf } from "../routes";
   import { matcher, searchedTexts } from "../search";
   import { selection, type Selected } from "../selection.svelte";
-  import { keepFresh, sayError } from "../state.svelte";
+  import { keepFresh } from "../state.svelte";
   import { average, isWholeList, loadOverview, rates, type Series, type Traffic } from "../traffic";
   import { ownerOf } from "../owners";
   import Owner from "../parts/common/Owner.svelte";
@@ -94,6 +95,7 @@
   let services: Service[] = $state.raw([]);
   let routes: Route[] = $state.raw([]);
   let upstreams: Map<string, Upstream["details"]> = $state.raw(new Map());
+  let disabled = $state.raw(new Set<string>());
   let isLoaded = $state(false);
   let error = $state("");
   /** The routes for the URL in the search field, with any method. Null until they are known. */
@@ -104,15 +106,16 @@
 
   keepFresh(async () => {
     try {
-      const [ofServices, ofRoutes, ofUpstreams] = await Promise.all([
+      const [ofServices, ofRoutes, ofUpstreams, ids] = await Promise.all([
         all("/services"),
         all("/routes?details=1"),
         allowed(all("/upstreams?details=1"), []),
+        disabledRoutes(),
       ]);
       services = ofServices.sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
       routes = ofRoutes.sort((a, b) => labelOf(a).localeCompare(labelOf(b)));
       upstreams = new Map(ofUpstreams.map((upstream) => [upstream.name, upstream.details]));
-      [isLoaded, error] = [true, ""];
+      [disabled, isLoaded, error] = [ids, true, ""];
     } catch (failure) {
       error = (failure as Error).message;
     }
@@ -162,7 +165,7 @@
   const unknown = $derived(hasDetails ? "–" : "Hidden");
 
   function isDisabled(route: Route): boolean {
-    return byId.get(idOf(route.service))?.enabled === false;
+    return disabled.has(route.id) || byId.get(idOf(route.service))?.enabled === false;
   }
 
   const q = $derived((place.query.q ?? "").trim());
@@ -304,10 +307,14 @@
     return services.filter((service) => ids.has(service.id) || isFound(service));
   });
 
+  function asRows(path: string, rows: Selected["row"][]): Selected[] {
+    return rows.map((row) => ({ path, row }));
+  }
+
   /** With the services only if all of their routes are shown. */
   function listed(): Selected[] {
-    const own = isWhole && !isFlat ? services.map((row) => ({ path: "services", row })) : [];
-    return [...own, ...shownRoutes.map((row) => ({ path: "routes", row }))];
+    const own = isWhole && !isFlat ? services : [];
+    return [...asRows("services", own), ...asRows("routes", shownRoutes)];
   }
 
   /** The selection outlasts searches and views, so it can have rows that they hide. */
@@ -319,12 +326,15 @@
     selection.size - listed().filter(({ row }) => selection.has(row.id)).length,
   );
 
-  async function exportYaml() {
-    try {
-      download("services.yaml", await exported(shownServices, shownRoutes));
-    } catch (failure) {
-      sayError(failure);
-    }
+  /** The services that aren't selected, although all of their routes are. */
+  const owners = $derived.by(() => {
+    const byService = Map.groupBy(routes, (route) => idOf(route.service));
+    const isCovered = (id: string) => byService.get(id)?.every((route) => selection.has(route.id));
+    return services.filter(({ id }) => !selection.has(id) && isCovered(id));
+  });
+
+  function exportYaml() {
+    void exportEntities([...asRows("services", shownServices), ...asRows("routes", shownRoutes)]);
   }
 
   function exportCsv() {
@@ -460,7 +470,7 @@
           {const rest = $derived([route.hosts ?? [], otherConditions(route)].flat().join(", "))}
           {const target = $derived(service && `${service.host}${health ? "" : `:${service.port}`}`)}
           <tr class={{ group: service, picked: selection.has(route.id) }} data-row>
-            <Pick path="routes" row={route} {service} />
+            <Pick path="routes" row={route} />
             <td class={{ indent: !isFlat && !service }}>
               <RouteName {route} {load} namesOwner={false} isDisabled={isDisabled(route)}>
                 {#if service && !pending.affects(route.id)}<Waiting id={service.id} />{/if}
@@ -590,5 +600,17 @@
       <kbd>J</kbd> <kbd>K</kbd> Navigate &nbsp; <kbd>X</kbd> Select &nbsp; <kbd>↵</kbd> Open
     </span>
   </p>
-  <Bulk exportRows={exportSelected} hidden={hiddenRows} />
+  <Bulk exportRows={exportSelected} hidden={hiddenRows}>
+    {#if owners.length}
+      <button
+        type="button"
+        class="link"
+        onclick={() => selection.set(asRows("services", owners), true)}
+      >
+        Also select {owners.length > 1
+          ? count(owners.length, "service")
+          : `the service ${nameOf(owners[0])}`}
+      </button>
+    {/if}
+  </Bulk>
 {/if}

@@ -2,7 +2,8 @@
   import { all, connection, get, post, request } from "../api.svelte";
   import { accepted } from "../confirm.svelte";
   import { newSecret } from "../credentials";
-  import { count } from "../format";
+  import { gatewayTime } from "../clock.svelte";
+  import { count, date, minuteOf } from "../format";
   import Copy from "../parts/common/Copy.svelte";
   import Icon from "../parts/common/Icon.svelte";
   import Status from "../parts/common/Status.svelte";
@@ -10,8 +11,9 @@
   import Empty from "../parts/lists/Empty.svelte";
   import Filter from "../parts/lists/Filter.svelte";
   import AccessTabs from "../parts/users/AccessTabs.svelte";
-  import FormDialog from "../parts/users/FormDialog.svelte";
+  import FormDialog from "../parts/forms/FormDialog.svelte";
   import { changesAccess, liftedLimits, type Role, type User } from "../parts/users/rbac";
+  import { none } from "../roles";
   import { place } from "../router.svelte";
   import { keepFresh, say, saySaved, sayError } from "../state.svelte";
 
@@ -24,6 +26,7 @@
   let total = $state(0);
   let allRoles: Role[] = $state.raw([]);
 
+  const rolesOf = ({ id }: User) => get<(typeof rows)[number]>(`/rbac/users/${id}/roles`);
   const loading = keepFresh(async () => {
     const wanted = (place.query.q ?? "").trim().toLowerCase();
     const [users, roles] = await Promise.all([all<User>("/rbac/users"), all<Role>("/rbac/roles")]);
@@ -31,7 +34,6 @@
       .filter(({ name }) => name.toLowerCase().includes(wanted))
       .sort((a, b) => a.name.localeCompare(b.name));
 
-    const rolesOf = ({ id }: User) => get<(typeof rows)[number]>(`/rbac/users/${id}/roles`);
     rows = await Promise.all(found.slice(0, MAX_ROWS).map(rolesOf));
     [total, allRoles] = [found.length, roles];
   });
@@ -55,9 +57,13 @@
     if (!id) {
       if (!roles.length) throw new Error("Choose at least one role");
       const isFirst = !connection.user;
+      if (isFirst && !allRoles.some((role) => isSuperAdmin(role) && roles.includes(role.id))) {
+        throw new Error("The first user needs the role super-admin, to manage other users");
+      }
+
       const effect =
-        "From now on, the console and the Admin API need a token. Copy this one first.";
-      if (!(await accepted("Add the first user", isFirst ? [effect] : []))) return false;
+        "From now on, the console and the Admin API need a token. Copy this one first:";
+      if (!(await accepted("Add the first user", isFirst ? [effect, token!] : []))) return false;
 
       const added = await post<User>("/rbac/users", { name, roles, user_token: token });
       if (!isFirst) await saySaved(`Added ${name}`, added.id);
@@ -71,6 +77,7 @@
     if (!changes.length) return true;
 
     const removed = allRoles.filter((role) => before.includes(role.id) && !roles.includes(role.id));
+    if (removed.some(isSuperAdmin)) await requireSuccessor(name);
     const effects = [...warningFor(name), ...(roles.length ? await liftedLimits(removed) : [])];
     if (!(await accepted("Change roles", effects))) return false;
 
@@ -85,19 +92,58 @@
     return name === connection.user ? ["This is your own user, so you may lose your access."] : [];
   }
 
+  const isExpired = ({ expires_at: end }: User) => !!end && end <= gatewayTime();
+  const isSuperAdmin = (role: Role) => role.name === "super-admin";
+
+  /** Throws an error if nobody could manage users after this one has given up its own access. */
+  async function requireSuccessor(name: string) {
+    if (name !== connection.user || connection.signInUrl) return;
+    if (!connection.roles.includes("super-admin")) return;
+
+    for (const other of await all<User>("/rbac/users")) {
+      if (other.name === name || !other.enabled || isExpired(other)) continue;
+      if ((await rolesOf(other)).roles.some(isSuperAdmin)) return;
+    }
+    throw new Error("You are the only super-admin. Give that role to another user first.");
+  }
+
+  /** The open form for another token. `until` is a day, or empty. */
+  let renewal = $state<{ user: User; token: string; until: string }>();
+
+  async function replaceToken(): Promise<boolean> {
+    const { user, token, until } = renewal!;
+    const end = until ? Date.parse(`${until}T23:59:59`) / 1000 : null;
+    if (end && end <= gatewayTime()) throw new Error("This day is over");
+
+    const own = "This is your own user. You will have to sign in with the new token:";
+    if (!(await accepted("Replace your token", user.name === connection.user ? [own, token] : [])))
+      return false;
+
+    await request("PATCH", `/rbac/users/${user.id}`, { user_token: token, expires_at: end });
+    say({ text: `Replaced the token of ${user.name}` });
+    return true;
+  }
+
+  /** A new token ends on the same day as the present one, unless that has expired. */
+  function renew(user: User) {
+    const end = !isExpired(user) && user.expires_at;
+    const until = end ? new Date(end * 1000).toLocaleDateString("sv") : "";
+    renewal = { user, token: newSecret(), until };
+  }
+
   async function toggle({ id, name, enabled }: User) {
+    await requireSuccessor(name);
     if (!(await accepted(`Disable ${name}`, enabled ? warningFor(name) : []))) return;
-    await request("PATCH", `/rbac/users/${id}`, { enabled: !enabled })
-      .then(([, response]) => saySaved(`${enabled ? "Disabled" : "Enabled"} ${name}`, id, response))
-      .catch(sayError);
+    const [, response] = await request("PATCH", `/rbac/users/${id}`, { enabled: !enabled });
+    await saySaved(`${enabled ? "Disabled" : "Enabled"} ${name}`, id, response);
   }
 
   async function remove({ id, name }: User) {
+    await requireSuccessor(name);
     const effects = ["The user's token and sessions stop working.", ...warningFor(name)];
     if (!(await accepted(`Delete ${name}`, effects))) return;
-    await request("DELETE", `/rbac/users/${id}`)
-      .then(([, response]) => saySaved(`Deleted ${name}`, id, response))
-      .catch(sayError);
+    const [, response] = await request("DELETE", `/rbac/users/${id}`);
+    await saySaved(`Deleted ${name}`, id, response);
   }
 </script>
 
@@ -134,10 +180,9 @@
         <tr>
           <td class="capped">
             <span class="row">
-              <Status
-                is={user.enabled ? "ok" : "off"}
-                label={user.enabled ? "enabled" : "disabled"}
-              />
+              {#if !user.enabled}<Status is="off" label="disabled" />
+              {:else if isExpired(user)}<Status is="warn" label="expired" />
+              {:else}<Status is="ok" label="enabled" />{/if}
               <b class="m cut" title={user.comment}>{user.name}</b>
               {#if user.name === connection.user}<span class="chip wide">You</span>{/if}
             </span>
@@ -152,14 +197,28 @@
             >
               {roles.map(({ name }) => name).join(", ") || "No role"}
             </button>
+            {#if user.expires_at}
+              <p class={["small", isExpired(user) ? "warn" : "dim"]}>
+                The token {isExpired(user) ? "expired" : "expires"} on {date(user.expires_at)} at
+                {minuteOf(user.expires_at)}
+              </p>
+            {/if}
           </td>
           <td class="dim above-900"><Time at={user.created_at ?? 0} /></td>
           <td class="num">
-            <span class="row end">
+            <span class="row actions">
               <button
                 type="button"
                 class="link small"
-                onclick={() => toggle(user)}
+                onclick={() => renew(user)}
+                {@attach changesAccess("update", path)}
+              >
+                Replace token<span class="hidden">{` of ${user.name}`}</span>
+              </button>
+              <button
+                type="button"
+                class="link small"
+                onclick={() => toggle(user).catch(sayError)}
                 {@attach changesAccess("update", path)}
               >
                 {user.enabled ? "Disable" : "Enable"}<span class="hidden">{` ${user.name}`}</span>
@@ -167,7 +226,7 @@
               <button
                 type="button"
                 class="link small"
-                onclick={() => remove(user)}
+                onclick={() => remove(user).catch(sayError)}
                 {@attach changesAccess("delete", path)}
               >
                 Delete<span class="hidden">{` ${user.name}`}</span>
@@ -184,7 +243,9 @@
 {:else}
   <div class="void">
     <Empty {loading}>
-      <h2>{place.query.q ? "No user has such a name" : "No users yet"}</h2>
+      <h2>
+        {place.query.q ? "No user has such a name" : none("No users yet", "users", "rbac_users")}
+      </h2>
     </Empty>
   </div>
 {/if}
@@ -206,11 +267,24 @@
         </label>
       {/each}
     </div>
-    {#if form.token}
-      <p class="mid">This is the user's token. Copy it now, because Troop only stores its hash.</p>
-      <p class="row">
-        <code class="secret">{form.token}</code><Copy label="Copy" text={() => form?.token ?? ""} />
-      </p>
-    {/if}
+    {#if form.token}{@render newToken(form.token)}{/if}
+  </FormDialog>
+{:else if renewal}
+  <FormDialog
+    title="New token for {renewal.user.name}"
+    action="Replace token"
+    save={replaceToken}
+    onclose={() => (renewal = undefined)}
+  >
+    <p class="mid">The present token and its sessions stop working.</p>
+    <label class="labeled">
+      Last day (optional) <input class="input" type="date" bind:value={renewal.until} />
+    </label>
+    {@render newToken(renewal.token)}
   </FormDialog>
 {/if}
+
+{#snippet newToken(token: string)}
+  <p class="mid">This is the user's token. Copy it now, because Troop only stores its hash.</p>
+  <p class="row"><code class="secret">{token}</code><Copy label="Copy" text={() => token} /></p>
+{/snippet}

@@ -1,13 +1,18 @@
 //! `/audit/requests` and `/audit/objects`: newest first.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
+use troop_admin_core::changes::places::Places;
 use troop_admin_core::changes::times;
 use troop_admin_core::declaration::Parameter;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_catalog::audit::AuditKind;
-use troop_catalog::row;
+use troop_catalog::history::ChangedRow;
+use troop_catalog::{Catalog, Row, row};
+use troop_plugin::entities;
 
 use crate::history::list;
 
@@ -15,6 +20,7 @@ const PARAMETERS: &[Parameter] = &[
     Parameter::string("after", "Time, or 2h for two hours ago"),
     Parameter::string("before", "Time, or 1h for an hour ago"),
     Parameter::integer("size", "Number of entries on a page"),
+    Parameter::string("details", "1: with whom each entity belongs to"),
     Parameter::OFFSET,
 ];
 
@@ -59,13 +65,17 @@ async fn read(call: AdminRequest, path: &'static str, kind: AuditKind) -> AdminR
         entry["ttl"] = (at / 1000 + ttl).saturating_sub(now).into();
         Some(entry)
     });
-    let data: Vec<Value> = entries
+    let mut data: Vec<Value> = entries
         .filter(|entry| {
             entry["dao_name"]
                 .as_str()
                 .is_none_or(|name| call.may_read(name))
         })
         .collect();
+    if call.query.is_on("details") {
+        add_places(&mut data, &call.catalog);
+    }
+
     let mut body = json!({"total": data.len(), "data": data, "next": null});
     if let Some(next) = page.next {
         let (offset, link) = list::link(&call, path, next);
@@ -73,4 +83,31 @@ async fn read(call: AdminRequest, path: &'static str, kind: AuditKind) -> AdminR
         body["offset"] = offset.into();
     }
     Ok(AdminResponse::ok(&body))
+}
+
+/// Adds a `place` such as `of consumer anna`. An owner that was deleted is named by its own entry.
+fn add_places(entries: &mut [Value], catalog: &Catalog) {
+    let rows: Vec<_> = entries.iter().map(changed_row).collect();
+    let places = Places::new(rows.iter().flatten(), catalog);
+
+    for (entry, row) in entries.iter_mut().zip(&rows) {
+        if let Some(place) = row.as_ref().and_then(|row| places.of(row)) {
+            entry["place"] = place.into();
+        }
+    }
+}
+
+/// The entity of an entry. `None` for the entry of a request.
+fn changed_row(entry: &Value) -> Option<ChangedRow> {
+    let entity = entities::entity(entry["dao_name"].as_str()?)?;
+    let id = entry["entity_key"].as_str()?.parse().ok()?;
+    let body: Value = schema::json_value::parse(entry["entity"].as_str()?).ok()?;
+
+    Some(ChangedRow {
+        entity,
+        id,
+        before: None,
+        after: Some(Arc::new(Row::new(entity, id, body.as_object()?))),
+        missed: false,
+    })
 }

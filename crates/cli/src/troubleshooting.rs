@@ -156,9 +156,13 @@ fn quota_line(quota: &Value) -> Vec<String> {
 
     let reset = quota["reset"].as_u64().unwrap_or_default();
     let place = named("route").or_else(|| named("service"));
+    let place = place.unwrap_or_else(|| "all routes".to_owned());
     vec![
         entity_name(&quota["plugin"]),
-        place.unwrap_or_else(|| "all routes".to_owned()),
+        match named("credential") {
+            Some(credential) => format!("{place}, {credential}"),
+            None => place,
+        },
         named("node").unwrap_or_else(|| "all nodes".to_owned()),
         format!("{used} of {limit} per {}", window_of(quota)),
         format!("resets {}", end_of_wait(reset, SystemTime::now())),

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use troop_admin_core::access::permissions::AdminAction;
 use troop_admin_core::all_nodes::{self, NodeLabel, NodeQuery};
 use troop_admin_core::context::AdminContext;
+use troop_admin_core::last_use;
 use troop_admin_core::rate_limits::is_per_node;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
@@ -30,6 +31,8 @@ use uuid::Uuid;
 const PATH: &str = "/consumers/{consumers}/quotas";
 /// Maximum number of plugins in a response. Each can be a question to Redis or to another node.
 const MAX_PLUGINS: usize = 200;
+/// Maximum number of credentials whose counters are read.
+const MAX_CREDENTIALS: usize = 20;
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.answer::<LocalQuotasQuery>();
@@ -50,9 +53,22 @@ struct RateLimit {
     is_per_node: bool,
 }
 
+/// A window of a limit, with the credential if the limit counts by that.
+#[derive(Serialize, Deserialize)]
+pub struct CountedWindow {
+    #[serde(flatten)]
+    window: QuotaUse,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    credential: Option<Uuid>,
+}
+
+/// The ID of a plugin, and its windows for the consumer or for one credential.
+type PluginWindows = (Uuid, Vec<CountedWindow>);
+
 /// The rate limits of a consumer, and the configuration that they are from.
 struct ConsumerLimits {
     consumer: Uuid,
+    credentials: Vec<Uuid>,
     configuration: Arc<dyn ConfigView>,
     limits: BTreeMap<Uuid, RateLimit>,
 }
@@ -82,22 +98,39 @@ impl ConsumerLimits {
             }
         }
 
+        let credentials = credentials_of(&snapshot.catalog, consumer);
         Some(Self {
             consumer,
+            credentials: credentials.take(MAX_CREDENTIALS).collect(),
             configuration: Arc::clone(&configuration),
             limits,
         })
     }
 
-    /// The ID of a plugin, and its windows.
-    async fn read(&self, limit: &RateLimit) -> (Uuid, Vec<QuotaUse>) {
-        let consumer = CountedConsumer {
-            id: self.consumer,
-            configuration: &*self.configuration,
-        };
-        let now = Moment::from(SystemTime::now());
-        let windows = (limit.reader)(&limit.instance, consumer, now).await;
-        (limit.instance.id, windows)
+    async fn read(&self, limit: &RateLimit) -> Vec<PluginWindows> {
+        let credentials = self.credentials.iter().copied().map(Some);
+        let clients = std::iter::once(None).chain(credentials);
+
+        let mut found = Vec::new();
+        for credential in clients {
+            let id = credential.map(|id| id.to_string());
+            let consumer = CountedConsumer {
+                id: self.consumer,
+                credential: id.as_deref(),
+                configuration: &*self.configuration,
+            };
+            let now = Moment::from(SystemTime::now());
+            let windows = (limit.reader)(&limit.instance, consumer, now).await;
+
+            if !windows.is_empty() {
+                let counted = |window| CountedWindow { window, credential };
+                found.push((
+                    limit.instance.id,
+                    windows.into_iter().map(counted).collect(),
+                ));
+            }
+        }
+        found
     }
 }
 
@@ -110,7 +143,7 @@ pub struct LocalQuotasQuery {
 
 impl NodeQuery for LocalQuotasQuery {
     const NAME: &'static str = "local quotas";
-    type Response = Vec<(Uuid, Vec<QuotaUse>)>;
+    type Response = Vec<PluginWindows>;
 
     fn reaches_followers(&self) -> bool {
         true
@@ -124,8 +157,15 @@ impl NodeQuery for LocalQuotasQuery {
         let local = asked.filter(|limit| limit.is_per_node);
         local
             .filter_map(|limit| found.read(limit).now_or_never())
+            .flatten()
             .collect()
     }
+}
+
+fn credentials_of(catalog: &Catalog, consumer: Uuid) -> impl Iterator<Item = Uuid> {
+    last_use::credentials()
+        .flat_map(move |entity| catalog.children(entity.name, "consumer", consumer))
+        .map(|row| row.id)
 }
 
 fn consumer_in_path(call: &AdminRequest) -> Result<Uuid, AdminResponse> {
@@ -150,7 +190,8 @@ async fn list(call: AdminRequest) -> AdminResult {
         .partition(|limit| limit.is_per_node);
 
     let (mut data, mut missing) = (Vec::new(), Vec::new());
-    for (plugin, windows) in join_all(shared.into_iter().map(|limit| found.read(limit))).await {
+    let read = join_all(shared.into_iter().map(|limit| found.read(limit))).await;
+    for (plugin, windows) in read.into_iter().flatten() {
         data.extend(describe(&call.catalog, plugin, &windows, None));
     }
 
@@ -173,7 +214,7 @@ async fn list(call: AdminRequest) -> AdminResult {
 fn describe(
     catalog: &Catalog,
     plugin: Uuid,
-    windows: &[QuotaUse],
+    windows: &[CountedWindow],
     node: Option<&NodeLabel>,
 ) -> Vec<Value> {
     let row = catalog.get(PluginRow::entity().name, &plugin);
@@ -190,8 +231,17 @@ fn describe(
     let units = descriptor.map(|plugin| plugin.properties.quota_units(&row.config));
     let mut units = units.into_iter().flatten();
 
-    let entries = windows.iter().map(|window| {
-        let mut entry = json!(window);
+    let is_visible =
+        |id: Uuid| last_use::credentials().any(|entity| catalog.get(entity.name, &id).is_some());
+    let visible = windows
+        .iter()
+        .filter(|window| window.credential.is_none_or(is_visible));
+
+    let entries = visible.map(|window| {
+        let mut entry = json!(window.window);
+        if let Some(id) = window.credential {
+            entry["credential"] = json!({"id": id, "name": null});
+        }
         if let Some(unit) = units.next() {
             entry["unit"] = unit.into();
         }

@@ -13,7 +13,7 @@ use troop_admin_core::context::AdminContext;
 use troop_admin_core::declaration::Parameter;
 use troop_admin_core::page;
 use troop_admin_core::request::{self, AdminRequest};
-use troop_admin_core::response::{AdminResponse, AdminResult};
+use troop_admin_core::response::{AdminResponse, AdminResult, NOT_FOUND};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_catalog::WriteError;
 use troop_model::{Consumer, Route, Service};
@@ -195,7 +195,8 @@ async fn one(call: AdminRequest) -> AdminResult {
                 missing.join(", ")
             );
         }
-        return Err(AdminResponse::not_found().hint(&hint));
+        let body = json!({"message": NOT_FOUND, "hint": hint, "missing_nodes": missing});
+        return Err(AdminResponse::json(404, &body));
     };
     complete(&call, &mut request);
     Ok(AdminResponse::ok(&request))

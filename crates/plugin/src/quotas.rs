@@ -35,11 +35,13 @@ pub struct QuotaUse {
 #[derive(Clone, Copy)]
 pub struct CountedConsumer<'a> {
     pub id: Uuid,
+    /// Set to read the limits that count by credential, for this one of the consumer's.
+    pub credential: Option<&'a str>,
     /// Has the consumer's last reset.
     pub configuration: &'a (dyn ConfigView + 'static),
 }
 
-/// The windows of a plugin. There are none if it doesn't count by consumer.
+/// The windows of a plugin. There are none if it counts by something else than what is asked for.
 pub type QuotaUses<'a> = Pin<Box<dyn Future<Output = Vec<QuotaUse>> + 'a>>;
 
 /// Reads a consumer's counters without counting anything. It never waits for local ones.

@@ -304,11 +304,7 @@ impl Plugin for RateLimiting {
 impl RateLimiting {
     fn identifier<'a>(&self, x: &'a Exchange) -> Identifier<'a> {
         let found = match self.config.limit_by.as_deref() {
-            Some("credential") => x
-                .authenticated
-                .credential
-                .as_ref()
-                .map(|credential| Identifier::Text(&credential.id)),
+            Some("credential") => resets::counted_credential(x),
             Some("ip") => None,
             Some("service") => x.service.as_ref().map(|service| Identifier::Id(service.id)),
             Some("header") => {
@@ -448,14 +444,14 @@ impl RateLimiting {
 
 fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment) -> QuotaUses<'a> {
     Box::pin(async move {
-        let plugin = instance.plugin::<RateLimiting>().filter(|plugin| {
-            LimitedClient::named(plugin.config.limit_by.as_deref()) == LimitedClient::Consumer
-        });
-        let Some(plugin) = plugin else {
+        let Some(plugin) = instance.plugin::<RateLimiting>() else {
+            return Vec::new();
+        };
+        let limit_by = plugin.config.limit_by.as_deref();
+        let Some(identifier) = resets::asked_client(consumer, limit_by) else {
             return Vec::new();
         };
 
-        let identifier = Identifier::Id(resets::counted_id(consumer.configuration, consumer.id));
         let mut quotas = Vec::new();
         for (period, limit) in Period::ALL.into_iter().zip(plugin.limits) {
             let Some(limit) = limit else { continue };

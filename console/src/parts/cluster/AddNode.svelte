@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { asRecord } from "../../json";
   import type { ClusterMember } from "../../responses";
   import { node, usesFollowers } from "../../state.svelte";
   import Copy from "../common/Copy.svelte";
@@ -44,6 +45,8 @@
   const command = $derived(isFollower ? followerCommand : memberCommand);
 
   function startWith(...variables: string[]): string {
+    const name = asRecord(settings).cluster_name;
+    if (name) variables.push(`TROOP_CLUSTER_NAME=${name}`);
     return [...variables, "troop start"].join(" \\\n  ");
   }
 </script>

@@ -18,6 +18,7 @@
   let { conflict }: { conflict: ClusterConflict } = $props();
 
   const PARENTS = [...SCOPE, "upstream"];
+  const NAMES = ["name", "username", "custom_id"] as const;
   /** The entities that can't be written by their ID. */
   const INDIRECT = /^(rbac_(role_|user_|ended_)|consumer_group_consumers|acme_|oauth2_auth)/;
 
@@ -38,12 +39,30 @@
   );
   const collection = $derived(`${above}/${conflict.kind}`);
   const path = $derived(`${collection}/${conflict.id}`);
+  /** The entity that has kept a name which this one has too. */
+  let holder = $state.raw<Entity | null>(null);
   $effect(() => {
-    allowed(get(`/cluster/history/${conflict.entity}/${conflict.id}`), { versions: [] }).then(
-      ({ versions }) => (current = versions.find((version) => version.current) ?? null),
+    const twin = other?.kind === conflict.kind && currentOf(other.id);
+    Promise.all([currentOf(conflict.id), twin]).then(
+      ([own, theirs]) => ([current, holder] = [own, theirs ? theirs.body : null]),
       () => {},
     );
   });
+
+  async function currentOf(id: string): Promise<RecordVersion | null> {
+    const found = await allowed(get(`/cluster/history/${conflict.entity}/${id}`), null);
+    return found?.versions.find((version) => version.current) ?? null;
+  }
+
+  /** The names that both have, and what is typed for each. */
+  const shared = $derived(NAMES.filter((at) => holder?.[at] && holder[at] === conflict.body?.[at]));
+  const renamed: Record<string, string> = $state({});
+
+  /** There is no undo, as a revert can't restore a duplicate. */
+  async function rename(event: SubmitEvent) {
+    event.preventDefault();
+    await request("PATCH", path, renamed).then(() => say({ text: `Renamed ${one}` }), sayError);
+  }
 
   /** Whether another version has won. Otherwise, the entity clashes with another entity. */
   const isReplaced = $derived(!!current?.body && current.stamp !== conflict.stamp);
@@ -165,12 +184,28 @@
       {/if}
     </div>
   {:else if current?.body}
-    <div class="row wrap">
-      {#if kindOf(conflict.kind)}
+    {#if holder}
+      <p class="dim small">This is how it differs from the {one} that has kept the name:</p>
+      <VersionDiff before={holder} after={conflict.body} />
+    {/if}
+    <form class="row wrap" onsubmit={rename}>
+      {#each shared as field}
+        {const label = $derived(`New ${field.replace("_id", " ID")}`)}
+        <input
+          class="input short"
+          required
+          aria-label={label}
+          placeholder={label}
+          bind:value={renamed[field]}
+        />
+      {/each}
+      {#if shared.length}
+        <button class="btn" {@attach needs("update", path)}>Rename and keep both</button>
+      {:else if kindOf(conflict.kind)}
         <a class="btn" href={to(conflict.kind, conflict.id, "edit")}>Edit and keep both</a>
       {/if}
       <Delete {path} {one} row={current.body} isDuplicate done={() => {}} />
-    </div>
+    </form>
   {:else if current !== undefined && conflict.body}
     <p class="dim small">It no longer exists. This was the version of {nodeOf(conflict)}:</p>
     <VersionDiff before={null} after={withExpiry(conflict)} />

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { mayRevert } from "../../roles";
-  import { toast, undoLast } from "../../state.svelte";
+  import { toast } from "../../state.svelte";
+  import { undoLast } from "../../undo";
   import Icon from "./Icon.svelte";
 
   /** How long a message is shown, in milliseconds. */

@@ -4,7 +4,7 @@
   import { to } from "../../router.svelte";
   import { isStream } from "../../routes";
   import { labelBy } from "../../state.svelte";
-  import { reasonOf, resultOf } from "../../traffic";
+  import { isUpstreamError, reasonOf, resultOf } from "../../traffic";
 
   /** Recent requests with their reasons. Each row leads to its request. */
   interface Props {
@@ -47,7 +47,11 @@
             <time title={utc(request.at)}>{timeOfDay(request.at)}</time>
           </a>
         </td>
-        <td><b class={COLORS[request.outcome]}>{resultOf(request)}</b></td>
+        <td>
+          <b class={isUpstreamError(request) ? "warn" : COLORS[request.outcome]}>
+            {resultOf(request)}
+          </b>
+        </td>
         {#if layout === "page"}
           <td class="above-900 capped" title={line}><code>{line || "–"}</code></td>
           <td class="above-900 capped">

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { get, oneAtATime } from "../../api.svelte";
   import { capitalized, nameOf } from "../../format";
-  import { handedOver, identify, isCurl, isUrl, shareable } from "../../credentials";
+  import { expiryOf, handedOver, identify, isCurl, isUrl, shareable } from "../../credentials";
   import { formKinds, formsOfPlugins, kindOf, kinds, noun, pageOf } from "../../kinds";
   import { problemOf } from "../../live.svelte";
   import type { AvailablePlugin, SearchHit } from "../../responses";
@@ -234,7 +234,8 @@
     [isOutdated, entered] = [false, null];
     if (owner) {
       const own = hit(owner);
-      [q, found, chosen] = ["", [{ ...own, group: "Owner of this key" }], 0];
+      const text = expiryOf(owner) || own.text;
+      [q, found, chosen] = ["", [{ ...own, text, group: "Owner of this key" }], 0];
     } else if (refusal && /^[\da-f]{32}$/.test(text)) {
       const name = "Request with this ID";
       const address = to("requests", text);

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { go, isCovered, to } from "../../router.svelte";
-  import { undoLast } from "../../state.svelte";
+  import { undoLast } from "../../undo";
 
   /** Keys for people who don't want to use a mouse. */
   let { search }: { search: () => void } = $props();

@@ -12,6 +12,7 @@
   import Chart from "../charts/Chart.svelte";
   import Budgets from "./Budgets.svelte";
   import Credentials from "./Credentials.svelte";
+  import Quotas from "./Quotas.svelte";
   import Empty from "../lists/Empty.svelte";
   import Failures from "../charts/Failures.svelte";
   import Icon from "../common/Icon.svelte";
@@ -88,6 +89,7 @@
     {/if}
   </div>
   {#if row}
+    <Quotas consumer={row.id} />
     <Budgets consumer={row.id} />
     <Credentials consumer={row} isNarrow />
     <Access consumer={row} isNarrow />

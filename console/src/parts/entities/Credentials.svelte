@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { all, allowed, get } from "../../api.svelte";
+  import { all, allowed, connection, get } from "../../api.svelte";
   import { abridged, DAY, elapsed, hoursAgo, EXPIRY_WARNING_DAYS } from "../../format";
   import { keyOf, pageOf } from "../../kinds";
   import type { Acl, ConsumerGroup, Entity } from "../../responses";
@@ -11,6 +11,7 @@
   import Delete from "../forms/Delete.svelte";
   import Empty from "../lists/Empty.svelte";
   import { changeMembership } from "./membership";
+  import Expiry from "../forms/Expiry.svelte";
   import Rotate from "../forms/Rotate.svelte";
   import Waiting from "../forms/Waiting.svelte";
 
@@ -136,7 +137,11 @@
           )}
           <tr>
             <td>{kind} <Waiting id={row.id} /></td>
-            <td class="flex"><code>{label}</code></td>
+            <td class="flex">
+              <code title="ID {row.id}">{label}</code>{#if row.ttl}<p class="dim small below-900">
+                  Expires in {elapsed(row.ttl)}
+                </p>{/if}
+            </td>
             <td class="above-900 dim">{hoursAgo(row.last_used ?? null)}</td>
             <td
               class={[
@@ -150,13 +155,14 @@
               <td class="num">
                 <span class="row actions">
                   <!-- key-auth-enc only stores a hash -->
-                  {#if kind === "jwt" || (isSecret && kind !== "key-auth-enc")}<Copy
+                  {#if kind === "jwt" || (isSecret && kind !== "key-auth-enc" && connection.seesSecrets)}<Copy
                       label="Copy"
                       text={() => text}
                     />{/if}
                   {#if !ownerOf(row)}
                     {#if isSecret && "ttl" in row}
                       <Rotate path="{path}/{kind}" {row} {label} />
+                      <Expiry path="{path}/{kind}/{row.id}" {row} {label} />
                     {/if}
                     <a
                       class="link small"

@@ -9,7 +9,9 @@
   const path = $derived(`/consumers/${consumer}/quotas`);
 
   async function reset() {
-    const effect = "All rate limits and budgets of this consumer start again from zero.";
+    const effect =
+      "The rate limits and budgets of this consumer and its credentials start again from zero. " +
+      "Limits by IP address, header or service don't.";
     if (!(await accepted("Reset quotas", [effect]))) return;
     await request("DELETE", path).then(() => say({ text: "Reset the quotas" }), sayError);
   }

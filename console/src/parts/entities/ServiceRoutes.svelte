@@ -1,5 +1,6 @@
 <script lang="ts">
   import { all } from "../../api.svelte";
+  import { disabledRoutes } from "../../bulk";
   import { capitalized, labelOf, rate } from "../../format";
   import { keyOf } from "../../kinds";
   import { limitsOf } from "../../limits";
@@ -18,9 +19,12 @@
   /** The routes of a service. */
   let { service }: { service: Entity } = $props();
   let routes: Route[] = $state.raw([]);
+  let disabled = $state.raw(new Set<string>());
 
   const loading = keepFresh(async () => {
-    const found = await all(`/services/${service.id}/routes?details=1`);
+    const path = `/services/${service.id}/routes?details=1`;
+    const [found, ids] = await Promise.all([all<Route>(path), disabledRoutes()]);
+    disabled = ids;
     routes = found.sort((a, b) => labelOf(a).localeCompare(labelOf(b)));
   });
   let traffic = $state.raw<Traffic | null>(null);
@@ -57,7 +61,7 @@
           {const unknown = $derived("details" in route ? "–" : "Hidden")}
           <tr data-row>
             <td class="wrapped">
-              <RouteName {route} {load} isDisabled={!service.enabled} />
+              <RouteName {route} {load} isDisabled={!service.enabled || disabled.has(route.id)} />
               <code>
                 {route.expression ?? route.paths?.join(", ") ?? addressesOf(route.destinations)}
               </code>

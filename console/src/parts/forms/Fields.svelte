@@ -14,7 +14,8 @@
   import { asList } from "../../json";
   import { isStream } from "../../routes";
   import { initial, isGroup, isNeeded, same, shown, type Field } from "../../schema";
-  import { GENERAL, messagesOf } from "../../validation";
+  import { GENERAL } from "../../storeErrors";
+  import { messagesOf } from "../../validation";
   import Control from "./Control.svelte";
   import Icon from "../common/Icon.svelte";
   import NumberInput, { numberProblem } from "./NumberInput.svelte";

@@ -8,6 +8,7 @@
   import type { Selected } from "../../selection.svelte";
   import { afterPause } from "../../typing";
   import { lacksOptions, listedBy, mistakesOf } from "./mistakes";
+  import SamePath from "./SamePath.svelte";
 
   /** Warns of values in a form that don't fit each other, or the plugins and routes around them. */
   interface Props {
@@ -114,6 +115,7 @@
 {#each mistakesOf(plugin ?? schema, row) as text}
   <p class="note warn" role="status">{text}</p>
 {/each}
+{#if schema === "routes"}<SamePath route={row} />{/if}
 {#if emptyGroups}
   <p class="note warn wrapped" role="status">No consumer has been added to {emptyGroups} yet.</p>
 {/if}

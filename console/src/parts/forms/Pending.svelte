@@ -68,6 +68,11 @@
     else dialog.close();
   }
 
+  function keep(overwrite: () => void) {
+    overwrite();
+    return check();
+  }
+
   async function discard() {
     const lost = pending.size > 1 ? ["They aren't stored anywhere, so you can't undo this."] : [];
     if (await accepted(`Discard ${count(pending.size, "change")}`, lost)) await pending.discard();
@@ -134,7 +139,7 @@
   {#if isReviewed}
     {#if warning}<p class="note warn" role="alert">{warning}</p>{/if}
     {#if pending.misfit}
-      {const { request, reason } = $derived(pending.misfit)}
+      {const { request, reason, overwrite } = $derived(pending.misfit)}
       {const row = $derived(pending.of(idOf(request.body) || request.path.split("/").at(-1)!))}
       <div class="note bad row wrap" role="alert">
         <p class="grow">
@@ -146,6 +151,16 @@
         <button type="button" class="btn" disabled={isBusy} onclick={() => run(drop)}>
           Drop this change
         </button>
+        {#if overwrite}
+          <button
+            type="button"
+            class="btn"
+            disabled={isBusy}
+            onclick={() => run(() => keep(overwrite))}
+          >
+            Keep my value
+          </button>
+        {/if}
       </div>
     {/if}
     {#each effects as effect}<p class="note warn">{effect}</p>{/each}

@@ -1,10 +1,11 @@
 <script lang="ts">
   import { connection, get, request, writes, type ApiError } from "../../api.svelte";
   import { rejection } from "../../bulk";
-  import { elapsed } from "../../format";
-  import { newSecret } from "../../credentials";
+  import { DAY, elapsed } from "../../format";
+  import { LIFETIMES, newSecret } from "../../credentials";
   import type { Entity } from "../../responses";
   import { needs } from "../../roles";
+  import { protect } from "../../router.svelte";
   import { saySaved } from "../../state.svelte";
   import Copy from "../common/Copy.svelte";
 
@@ -17,15 +18,8 @@
   }
   let { path, row, label }: Props = $props();
 
-  const HOUR = 3600;
-  const TIMES: [string, number][] = [
-    ["1 hour", HOUR],
-    ["1 day", 24 * HOUR],
-    ["7 days", 7 * 24 * HOUR],
-    ["30 days", 30 * 24 * HOUR],
-  ];
   let dialog: HTMLDialogElement;
-  let ttl = $state(24 * HOUR);
+  let ttl = $state(DAY);
   let key = $state("");
   let isAdded = $state(false);
   let isBusy = $state(false);
@@ -34,7 +28,7 @@
   let isUnconfirmed = false;
 
   function open() {
-    [key, isAdded, isUnconfirmed, error] = [newSecret(), false, false, ""];
+    if (!isBusy) [key, isAdded, isUnconfirmed, error] = [newSecret(), false, false, ""];
     dialog.showModal();
   }
 
@@ -46,11 +40,18 @@
     try {
       // a key that expires earlier isn't extended, however long the page has been open
       const remaining = Math.min(ttl, (await get<Entity>(`${path}/${row.id}`)).ttl ?? Infinity);
+      if (!dialog?.open) return;
+
       const requests = [
         { method: "POST", path, body: { key, ...(row.tags && { tags: row.tags }) } },
         { method: "PATCH", path: `${path}/${row.id}`, body: { ttl: remaining } },
       ];
-      const [, response] = await request("POST", "/batch", { requests });
+      // Once it is sent, the rotation can't be canceled, and this may be the only copy of the key.
+      const release = protect(() => true);
+      const [, response] = await request("POST", "/batch", { requests }).finally(() => {
+        release();
+        dialog?.showModal();
+      });
       isAdded = true;
       await saySaved("Rotated the key", row.id, response);
     } catch (failure) {
@@ -85,7 +86,7 @@
     {:else}
       <p class="mid">Adds a new key. The old one expires after:</p>
       <div class="opts" role="radiogroup" aria-label="The old key expires after">
-        {#each TIMES as [text, seconds]}
+        {#each LIFETIMES as [text, seconds]}
           <label class="opt">
             <input type="radio" name="ttl-{row.id}" value={seconds} bind:group={ttl} />{text}
           </label>

@@ -1,6 +1,15 @@
 <script lang="ts">
   import { tick } from "svelte";
-  import { apiPath, get, allowed, post, request, writes, type ApiError } from "../../api.svelte";
+  import {
+    apiPath,
+    connection,
+    get,
+    allowed,
+    post,
+    request,
+    writes,
+    type ApiError,
+  } from "../../api.svelte";
   import { CHANGED, gistOf } from "../../confirm.svelte";
   import { download } from "../../document";
   import { effectsOfRevert } from "../../effects";
@@ -167,6 +176,10 @@
       return !!dialog?.open;
     } catch (failure) {
       if (own !== turn) return false;
+      // A team only sees its own part of a change, and may only revert that.
+      const isForeign = (failure as ApiError).status === 403 && !connection.includesAllRows;
+      if (isForeign && target.part && extent !== "part") return show("part");
+
       showError(failure);
       // the obstacle may be another entity
       offersPart ||= [400, 403, 409, 413].includes((failure as ApiError).status);

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import type { Snippet } from "svelte";
   import { request } from "../../api.svelte";
   import {
     deleted,
@@ -11,6 +12,7 @@
   import { CHANGED, gistOf } from "../../confirm.svelte";
   import { effectsOf } from "../../effects";
   import { capitalized, count, labelOf } from "../../format";
+  import { noun } from "../../kinds";
   import type { ChangedRow, DryRun } from "../../responses";
   import { blocked, needs, restriction } from "../../roles";
   import { to } from "../../router.svelte";
@@ -27,8 +29,10 @@
     exportRows?: (selected: Selected[]) => void;
     /** How many selected rows the list doesn't show. */
     hidden?: number;
+    /** Follows the actions. */
+    children?: Snippet;
   }
-  let { exportRows, hidden = 0 }: Props = $props();
+  let { exportRows, hidden = 0, children }: Props = $props();
 
   type Action = "tag" | "untag" | "enable" | "disable" | "delete";
   const VERBS: Record<Action, [verb: string, done: string]> = {
@@ -60,15 +64,15 @@
   const selected = $derived(selection.all);
   const text = $derived(counted(selected.map(({ path }) => path)));
   const isTagging = $derived(action === "tag" || action === "untag");
-  const switchable = $derived(selected.filter(({ row }) => typeof row.enabled === "boolean"));
-  /** What the action applies to. Routes can't be disabled. */
-  const subject = $derived(
-    isTagging || action === "delete" ? text : counted(switchable.map(({ path }) => path)),
+  const canSwitch = $derived(
+    selected.some(({ path, row }) => path === "routes" || typeof row.enabled === "boolean"),
   );
   const canHavePlugins = $derived(selected.every(({ path }) => SCOPES.includes(path)));
   const verb = $derived(VERBS[action][0]);
   /** Without the rows that are already as they should be. */
   const named = $derived(counted(requests.map(({ path }) => path.split("/")[1])));
+  /** The title, the button and the message all name what the requests change. */
+  const subject = $derived(total && !isTagging ? named : text);
   const summary = $derived.by(() => {
     if (total > affected.length) {
       // a dry run only lists its first rows
@@ -164,7 +168,7 @@
         isReady = false;
       }
       const [, response] = await request("POST", "/batch", { requests, results: false });
-      const done = `${VERBS[action][1]} ${action === "delete" ? subject : named}`;
+      const done = `${VERBS[action][1]} ${named}`;
       dialog.close();
       selection.clear();
       await saySaved(done, affected[0].id, response);
@@ -199,7 +203,7 @@
           Add plugin
         </a>
       {/if}
-      {#if switchable.length}
+      {#if canSwitch}
         <button
           type="button"
           class="btn"
@@ -228,6 +232,7 @@
       >
         Delete
       </button>
+      {@render children?.()}
     </span>
     <button
       type="button"
@@ -283,13 +288,21 @@
       </div>
     {:else if total}
       <p class="mid" role="status">{summary}</p>
+      {#if action === "disable" && requests.some(({ path }) => path.startsWith("/routes/"))}
+        <p class="note warn">
+          Each route gets a plugin that responds with 503, until you enable the route again.
+        </p>
+      {/if}
       {#each effects as effect}<p class="note warn">{effect}</p>{/each}
       <div class="preview">
         {#each affected.slice(0, SHOWN) as row (row.id)}
-          {#if action === "delete"}<p class="cut">{labelOf(row)}</p>
+          {const title = $derived(
+            `${capitalized(noun(row.entity))} ${labelOf(row)} ${row.place ?? ""}`,
+          )}
+          {#if row.action !== "updated"}<p class="cut">{title}</p>
           {:else}
             {const [before, after] = $derived(difference(row))}
-            <h3 class="cut">{labelOf(row)}</h3>
+            <h3 class="cut">{title}</h3>
             <Diff {before} {after} />
           {/if}
         {/each}

@@ -1,5 +1,6 @@
 <script lang="ts">
   import {
+    expiryOf,
     generatedKeyIn,
     identify,
     isUrl,
@@ -7,7 +8,9 @@
     mayStartKey,
     shareable,
   } from "../../credentials";
+  import type { SearchHit } from "../../responses";
   import { go, place, replace, searchPrivately, to, withQuery } from "../../router.svelte";
+  import { say } from "../../state.svelte";
   import { afterPause } from "../../typing";
   import Icon from "../common/Icon.svelte";
 
@@ -40,9 +43,14 @@
     withheld = "";
     const { owner, refusal } = await identify(text);
     if (!input?.isConnected) return;
-    if (owner) go(to("consumers", owner.id));
+    if (owner) show(owner);
     else if (refusal) [withheld, note] = [text, refusal];
     else insert(text);
+  }
+
+  function show(owner: SearchHit) {
+    go(to("consumers", owner.id));
+    if (owner.expired_at) say({ text: expiryOf(owner) });
   }
 
   function insert(text: string) {
@@ -72,7 +80,7 @@
 
       input.value = "";
       search();
-      if (owner) go(to("consumers", owner.id));
+      if (owner) show(owner);
       else [withheld, note] = [text, refusal!];
     });
   }

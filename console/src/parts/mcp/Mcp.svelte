@@ -3,7 +3,8 @@
   import { capitalized } from "../../format";
   import { idOf } from "../../json";
   import { health as gateway } from "../../live.svelte";
-  import type { McpOverview } from "../../responses";
+  import { pending } from "../../pending.svelte";
+  import type { ConsumerAccess, McpOverview, RouteAccess } from "../../responses";
   import { to } from "../../router.svelte";
   import { keepFresh, proxyUrl } from "../../state.svelte";
   import Copy from "../common/Copy.svelte";
@@ -26,10 +27,22 @@
   let viewer = $state<unknown>(null);
   const consumer = $derived(idOf(viewer));
   let mcp = $state.raw<McpOverview | null>(null);
+  /** What the route's other plugins require. Some roles can't see this. */
+  let access = $state.raw<RouteAccess>();
+  let admission = $state.raw<ConsumerAccess>();
   const loading = keepFresh(async () => {
     const query = consumer && apiPath`consumer=${consumer}`;
-    const found = get(`/routes/${route}/mcp?${query}`);
-    mcp = await allowed(found, null);
+    const [overview, row, routes] = await Promise.all([
+      allowed(get(`/routes/${route}/mcp?${query}`), null),
+      get(`/routes/${route}?details=1`),
+      consumer ? allowed(get(`/consumers/${consumer}/access`), null) : null,
+    ]);
+    mcp = overview;
+
+    // Without an endpoint, the plugins of a listener's route decide who can call the tools.
+    const isCalled = !!overview?.endpoint;
+    access = isCalled ? row.details?.access : undefined;
+    admission = routes?.data.find((each) => isCalled && each.route.id === row.id);
   }, 10);
 
   // A rule that matches nothing has no row in the table of tools.
@@ -55,6 +68,8 @@
         {#if url}<code class="m">{url}</code> <Copy label="Copy" text={() => url} />
         {:else}None. Clients get these tools through a listener.{/if}
       </dd>
+      {#if access}<dt>Access</dt>
+        <dd>{capitalized(access.summary)}</dd>{/if}
       <dt>Mode</dt>
       <dd>{mcp.mode} <a class="link small" href={to("plugins", mcp.plugin.id)}>Edit plugin</a></dd>
       <dt>Pinning</dt>
@@ -65,7 +80,7 @@
     {/each}
     {#if loading.error}<Empty {loading} />{/if}
   </section>
-  <Tools {mcp}>
+  <Tools {mcp} {admission}>
     <label class="mid" for="viewer">View as</label>
     <div>
       <Reference id="viewer" reference="consumers" placeholder="Consumer" bind:value={viewer} />
@@ -103,6 +118,11 @@
   {/if}
 {:else}
   <section class="region">
-    <Empty {loading}><p class="dim">No ai-mcp-proxy that you can see runs on this route.</p></Empty>
+    <Empty {loading}>
+      <p class="dim">
+        No ai-mcp-proxy that you can see runs on this route.
+        {#if pending.size}This page doesn't include the changes that aren't applied yet.{/if}
+      </p>
+    </Empty>
   </section>
 {/if}

@@ -2,32 +2,44 @@
   import type { Snippet } from "svelte";
   import { count, duration, nameOf, number } from "../../format";
   import { perWindow } from "../../limits";
-  import type { McpOverview, McpTool } from "../../responses";
+  import type { ConsumerAccess, McpOverview, McpTool } from "../../responses";
   import { needs } from "../../roles";
   import Approve from "./Approve.svelte";
 
   /** The tools of a route, or those in one consumer's list. The children are in the heading. */
-  let { mcp, children }: { mcp: McpOverview; children: Snippet } = $props();
+  interface Props {
+    mcp: McpOverview;
+    /** Whether the consumer gets through the route, if that is known. */
+    admission?: ConsumerAccess;
+    children: Snippet;
+  }
+  let { mcp, admission, children }: Props = $props();
 
   const PAGE = 100;
   let size = $state(PAGE);
   let approve: ReturnType<typeof Approve>;
 
   const isUnapproved = ({ pin, digest }: McpTool) => !!digest && !!pin && pin.state !== "approved";
+  const isDenied = $derived(admission?.result === "denied");
   const tools = $derived(
     mcp.tools
-      .filter(({ allowed }) => allowed !== false)
+      .filter(({ allowed }) => allowed !== false && !isDenied)
       .sort((a, b) => Number(isUnapproved(b)) - Number(isUnapproved(a))),
   );
   const unapproved = $derived(tools.slice(0, size).filter(isUnapproved));
 
-  /** `staff or admins, except interns`, for each list that a caller must pass. */
+  /** `staff or admins`, for each list that a caller must pass after the route's plugins. */
   function rightsOf({ acls }: McpTool): string[] {
     if (acls.some(({ allow }) => allow?.length === 0)) return ["Nobody"];
-    const lists = acls.filter(({ allow, deny }) => allow?.length || deny?.length);
-    return lists.map(({ allow, deny }) =>
-      [allow?.join(" or ") || "All callers", deny?.join(", ")].filter(Boolean).join(", except "),
-    );
+
+    const lists = acls.flatMap(({ allow, deny }) => [
+      ...(allow?.length ? [allow.join(" or ")] : []),
+      ...(deny?.length ? [`not ${deny.join(", ")}`] : []),
+    ]);
+    const entrance = mcp.endpoint
+      ? "Those with access to the route"
+      : "Those with access to a listener";
+    return lists.length ? lists : [entrance];
   }
 
   /** `20/min per consumer in admins` */
@@ -43,7 +55,7 @@
 <section class="region">
   <div class="head wrap" style:row-gap="var(--s2)">
     <h2>Tools</h2>
-    <span class="dim small">All calls since Troop started</span>
+    <span class="dim small">Calls since each node last started</span>
     {#if unapproved.length > 1}
       <button
         type="button"
@@ -57,10 +69,16 @@
     <div class="row end">{@render children()}</div>
   </div>
   {#if mcp.consumer}
-    {const isUnsure = $derived(tools.some(({ allowed }) => allowed === null))}
+    {const isSure = $derived(
+      admission?.result === "allowed" && tools.every(({ allowed }) => allowed),
+    )}
     <p class="note" role="status">
-      {nameOf(mcp.consumer)} sees {isUnsure ? "at most " : ""}{number(tools.length)} of
-      {count(mcp.tools.length, "tool")}{isUnsure ? ", depending on the token" : ""}.
+      {nameOf(mcp.consumer)}
+      {#if isDenied}can't call this route: {admission?.reason ?? "no access"}.
+      {:else}
+        sees {isSure ? "" : "at most "}{number(tools.length)} of
+        {count(mcp.tools.length, "tool")}{isSure ? "" : ", depending on the request"}.
+      {/if}
     </p>
   {/if}
   {#if tools.length}
@@ -90,12 +108,12 @@
                 {/if}
               </span>
               <p class="dim cut" title={tool.description}>{tool.description}</p>
+              <p class="dim cut below-900">Callers: {rightsOf(tool).join(" and ")}</p>
             </td>
             <td class="above-900">
               {#each rightsOf(tool) as text, at}<p class="cut" title={text}>
                   {at ? "and " : ""}{text}
-                </p>
-              {:else}<span class="dim">All callers</span>{/each}
+                </p>{/each}
             </td>
             <td class="above-900">
               {#each limitsOf(tool) as text}<p class="cut" title={text}>{text}</p>

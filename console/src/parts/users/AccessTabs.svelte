@@ -1,5 +1,6 @@
 <script lang="ts">
   import type { Snippet } from "svelte";
+  import { hides } from "../../roles";
   import { place, to } from "../../router.svelte";
   import Tabs from "../common/Tabs.svelte";
   import Top from "../common/Top.svelte";
@@ -8,12 +9,15 @@
   let { children }: { children?: Snippet } = $props();
 
   const PAGES: Record<string, string> = { users: "Users", roles: "Roles", audit: "Audit log" };
+  const shown = $derived(
+    Object.entries(PAGES).filter(([path]) => path === "audit" || !hides("rbac_users")),
+  );
 </script>
 
 <Top title={PAGES[place.segments[0]]}>{@render children?.()}</Top>
 <Tabs
   label="Users and roles"
-  tabs={Object.entries(PAGES).map(([path, name]) => ({
+  tabs={shown.map(([path, name]) => ({
     name,
     href: to(path),
     isCurrent: place.segments[0] === path,

@@ -3,11 +3,11 @@
 import type { Attachment } from "svelte/attachments";
 import { get } from "../../api.svelte";
 import type { Entity } from "../../responses";
-import { blocked, needs } from "../../roles";
+import { blocked, hides, needs } from "../../roles";
 import { isDbless } from "../../state.svelte";
 
 export type Role = Entity & { name: string; comment: string | null };
-export type User = Role & { enabled: boolean };
+export type User = Role & { enabled: boolean; expires_at?: number | null };
 
 interface Permission {
   actions: string[];
@@ -27,6 +27,7 @@ const ACTION_COUNT = 4;
 export function changesAccess(
   ...[action, path]: Parameters<typeof needs>
 ): Attachment<HTMLElement> {
+  if (hides("rbac_users")) return blocked("Your role doesn't include users and roles");
   return isDbless()
     ? blocked("Change users and roles in the configuration file")
     : needs(action, path);

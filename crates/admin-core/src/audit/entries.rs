@@ -132,6 +132,7 @@ impl RequestEntry {
 pub struct ObjectEntry<'a> {
     pub request_id: &'a str,
     pub user: Option<Uuid>,
+    pub user_name: Option<&'a str>,
     /// Milliseconds since the Unix epoch.
     pub at: u64,
     pub row: &'a ChangedRow,
@@ -154,6 +155,7 @@ impl ObjectEntry<'_> {
             "id": Uuid::new_v4(),
             "operation": operation,
             "rbac_user_id": self.user,
+            "rbac_user_name": self.user_name,
             "removed_from_entity": joined(&removed),
             "request_id": self.request_id,
             "request_timestamp": self.at / 1000,

@@ -72,6 +72,7 @@ enum AuditMessage {
         change: Uuid,
         request_id: Arc<str>,
         user: Option<Uuid>,
+        user_name: Option<String>,
         at: u64,
     },
     /// Responds when everything before it is saved.
@@ -182,6 +183,7 @@ impl AuditLog {
                 change,
                 request_id: Arc::clone(request_id),
                 user: user.map(|user| user.id),
+                user_name: user.map(|user| user.name.clone()),
                 at: row::now(),
             });
         }

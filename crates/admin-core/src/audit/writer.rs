@@ -61,6 +61,7 @@ impl AuditWriter {
                     change,
                     request_id,
                     user,
+                    user_name,
                     at,
                 } => {
                     for rows in self.rows_of(change) {
@@ -83,6 +84,7 @@ impl AuditWriter {
                             let entry = ObjectEntry {
                                 request_id: &request_id,
                                 user,
+                                user_name: user_name.as_deref(),
                                 at,
                                 row,
                             };

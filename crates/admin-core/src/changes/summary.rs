@@ -173,6 +173,11 @@ fn describe(
     let mut text = match (shown["before"].as_object(), shown["after"].as_object()) {
         (Some(before), Some(after)) => {
             let fields = changed_fields(first.entity, [before, after], names, schemas);
+            // A certificate is saved as it was when only its SNIs change.
+            if fields.is_empty() && rows.len() > 1 && first.entity.name == "certificates" {
+                return describe(&rows[1..], total.saturating_sub(1), places, names, schemas);
+            }
+
             let rest = fields.len().saturating_sub(MAX_FIELDS);
             let fields = fields.into_iter().take(MAX_FIELDS);
             let fields: Vec<String> = fields.map(|field| field.summary).collect();

@@ -6,13 +6,16 @@ use std::time::SystemTime;
 
 use schema::{EntitySchema, Object};
 use serde_json::{Value, json};
+use troop_admin_core::changes::times;
 use troop_admin_core::declaration::Parameter;
 use troop_admin_core::minute_limit::MinuteLimit;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
+use troop_catalog::expired::has_expiring_keys;
 use troop_catalog::search::RowSearch;
 use troop_catalog::{Catalog, Row, similar};
+use troop_plugin::ConfigView;
 use troop_plugin::entities::ENTITIES;
 use troop_runtime::services::counters::Moment;
 
@@ -118,7 +121,14 @@ async fn find_owner(call: AdminRequest) -> AdminResult {
     );
     let sender = call.sender();
     UNKNOWN_CREDENTIALS.check(counters, &sender, now)?;
-    let owners = owners(&call.catalog, credential);
+
+    let mut owners = owners(&call.catalog, credential);
+    // The keys that have expired are neither masked nor limited to a team.
+    let user = call.user.as_ref();
+    if owners.is_empty() && user.is_none_or(|user| user.sees_secrets() && user.includes_all_rows())
+    {
+        owners.extend(former_owner(&call.catalog, credential));
+    }
     if owners.is_empty() {
         UNKNOWN_CREDENTIALS.count(counters, &sender, now);
     }
@@ -150,6 +160,17 @@ fn owners(catalog: &Catalog, credential: &str) -> Vec<Value> {
         }
     }
     owners
+}
+
+/// The consumer of an API key that has expired, if the node still remembers it.
+fn former_owner(catalog: &Catalog, key: &str) -> Option<Value> {
+    let mut entities = searched_entities().filter(|entity| has_expiring_keys(entity));
+    let (consumer, expiry) = entities
+        .find_map(|entity| catalog.find_expired_key(entity.name, &stored(entity, "key", key)?))?;
+
+    let mut owner = shown(catalog, catalog.get("consumers", &consumer)?, None);
+    owner["expired_at"] = times::format(expiry).into();
+    Some(owner)
 }
 
 /// A value as it is stored: some keys only as a hash.

@@ -1,7 +1,8 @@
 //! The IDs under which consumers are counted. An operator's reset gives a consumer a new one: see
 //! [`troop_plugin::quotas`].
 
-use troop_plugin::quotas::reset_row_id;
+use troop_plugin::limits::LimitedClient;
+use troop_plugin::quotas::{CountedConsumer, reset_row_id};
 use troop_plugin::{ConfigView, Exchange};
 use uuid::Uuid;
 
@@ -24,5 +25,34 @@ pub fn counted_client(x: &Exchange) -> Identifier<'_> {
     match &x.authenticated.consumer {
         Some(consumer) => Identifier::Id(counted_id(&*x.configuration, consumer.id)),
         None => super::consumer(x),
+    }
+}
+
+/// What identifies a request's credential in the keys of counters.
+pub fn counted_credential(x: &Exchange) -> Option<Identifier<'_>> {
+    let credential = x.authenticated.credential.as_ref()?;
+    let consumer = x.authenticated.consumer.as_ref();
+    let reset = consumer.and_then(|consumer| id_since_reset(&*x.configuration, consumer.id));
+    Some(credential_since(reset, &credential.id))
+}
+
+/// A reset of a consumer also gives each of its credentials a new ID.
+fn credential_since(reset: Option<Uuid>, id: &str) -> Identifier<'_> {
+    match reset {
+        Some(reset) => Identifier::Id(Uuid::new_v5(&reset, id.as_bytes())),
+        None => Identifier::Text(id),
+    }
+}
+
+/// Whose counters an operator reads. `None` if the limit counts by something else.
+pub fn asked_client<'a>(
+    consumer: CountedConsumer<'a>,
+    limit_by: Option<&str>,
+) -> Option<Identifier<'a>> {
+    let reset = id_since_reset(consumer.configuration, consumer.id);
+    match (LimitedClient::named(limit_by), consumer.credential) {
+        (LimitedClient::Consumer, None) => Some(Identifier::Id(reset.unwrap_or(consumer.id))),
+        (LimitedClient::Credential, Some(id)) => Some(credential_since(reset, id)),
+        _ => None,
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use troop_kit::auth::id_text;
 use troop_kit::limits::budget::{Budget, BudgetOptions, ReservedCost};
 use troop_kit::limits::owner::counter_owner;
-use troop_kit::limits::resets::counted_id;
+use troop_kit::limits::resets::{counted_credential, counted_id};
 use troop_kit::limits::store::CounterStore;
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::{Env, Exchange, Services, now};
@@ -124,14 +124,14 @@ impl CallLimit {
     }
 
     fn client(&self, x: &Exchange) -> String {
-        let client = &x.authenticated;
-        match (self.config.identifier, &client.consumer, &client.credential) {
+        let consumer = &x.authenticated.consumer;
+        match (self.config.identifier, consumer, counted_credential(x)) {
             (None, ..) => String::new(),
             (Some(LimitIdentifier::Consumer), Some(consumer), _) => {
                 id_text(counted_id(&*x.configuration, consumer.id))
             }
             (Some(LimitIdentifier::Ip), ..) | (_, _, None) => x.client.network().to_string(),
-            (_, _, Some(credential)) => ["credential ", &credential.id].concat(),
+            (_, _, Some(credential)) => format!("credential {credential}"),
         }
     }
 

@@ -357,11 +357,11 @@ impl GraphqlRateLimitingAdvanced {
     }
 
     fn client(&self, x: &Exchange) -> String {
-        let (kind, identifier) = match (&*self.config.identifier, &x.authenticated.credential) {
+        let by = &*self.config.identifier;
+        let credential = (by == "credential").then(|| limits::resets::counted_credential(x));
+        let (kind, identifier) = match (by, credential.flatten()) {
             ("ip", _) => ("ip", limits::address(x)),
-            ("credential", Some(credential)) => {
-                ("credential", limits::Identifier::Text(&credential.id))
-            }
+            (_, Some(credential)) => ("credential", credential),
             _ => ("client", limits::resets::counted_client(x)),
         };
         format!("{kind}={identifier}")
@@ -376,12 +376,15 @@ impl GraphqlRateLimitingAdvanced {
 
 fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment) -> QuotaUses<'a> {
     Box::pin(async move {
-        let plugin = instance.plugin::<GraphqlRateLimitingAdvanced>();
-        let Some(plugin) = plugin.filter(|plugin| plugin.config.identifier == "consumer") else {
+        let Some(plugin) = instance.plugin::<GraphqlRateLimitingAdvanced>() else {
+            return Vec::new();
+        };
+        let Some(id) = limits::resets::asked_client(consumer, Some(&*plugin.config.identifier))
+        else {
             return Vec::new();
         };
 
-        let id = limits::resets::counted_id(consumer.configuration, consumer.id);
-        plugin.limits.quotas(&format!("client={id}"), now).await
+        let kind = consumer.credential.map_or("client", |_| "credential");
+        plugin.limits.quotas(&format!("{kind}={id}"), now).await
     })
 }

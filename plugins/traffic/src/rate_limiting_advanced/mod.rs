@@ -279,7 +279,7 @@ impl RateLimitingAdvanced {
     fn part(&self, kind: IdentifierKind, x: &Exchange) -> Option<String> {
         match kind {
             IdentifierKind::Ip => Some(limits::address(x).to_string()),
-            IdentifierKind::Credential => Some(x.authenticated.credential.as_ref()?.id.clone()),
+            IdentifierKind::Credential => Some(resets::counted_credential(x)?.to_string()),
             IdentifierKind::Service => Some(x.service.as_ref()?.id.to_string()),
             IdentifierKind::Header => {
                 let name = self.config.header_name.as_deref()?;
@@ -304,12 +304,13 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
             return Vec::new();
         };
         let compound = plugin.config.compound_identifier.as_deref();
-        let [kind @ IdentifierKind::Consumer] = effective(&plugin.config.identifier, compound)
-        else {
+        let [kind] = effective(&plugin.config.identifier, compound) else {
+            return Vec::new();
+        };
+        let Some(id) = resets::asked_client(consumer, Some(kind.name())) else {
             return Vec::new();
         };
 
-        let id = resets::counted_id(consumer.configuration, consumer.id);
         let client = format!("{}={id}\n", kind.name());
         plugin.limits.quotas(&client, now).await
     })

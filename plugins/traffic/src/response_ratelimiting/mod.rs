@@ -330,18 +330,17 @@ fn costs(header: &str) -> BTreeMap<&str, i64> {
         .collect()
 }
 
-/// The windows of all limits, if they count by consumer.
+/// The windows of all limits, if they count by consumer or credential.
 fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment) -> QuotaUses<'a> {
     Box::pin(async move {
-        let plugin = instance
-            .plugin::<ResponseRateLimiting>()
-            .filter(|plugin| matches!(plugin.config.limit_by.as_deref(), None | Some("consumer")));
-        let Some(plugin) = plugin else {
+        let Some(plugin) = instance.plugin::<ResponseRateLimiting>() else {
+            return Vec::new();
+        };
+        let limit_by = plugin.config.limit_by.as_deref();
+        let Some(identifier) = limits::resets::asked_client(consumer, limit_by) else {
             return Vec::new();
         };
 
-        let id = limits::resets::counted_id(consumer.configuration, consumer.id);
-        let identifier = Identifier::Id(id);
         let mut quotas = Vec::new();
         for limit in &plugin.limits {
             for window in &limit.windows {
@@ -590,9 +589,11 @@ impl ResponseRateLimiting {
     }
 
     fn identifier<'a>(&self, x: &'a Exchange) -> Identifier<'a> {
-        match (self.config.limit_by.as_deref(), &x.authenticated.credential) {
-            (Some("credential"), Some(credential)) => Identifier::Text(&credential.id),
-            (Some("credential" | "ip"), _) => limits::address(x),
+        match self.config.limit_by.as_deref() {
+            Some("credential") => {
+                limits::resets::counted_credential(x).unwrap_or_else(|| limits::address(x))
+            }
+            Some("ip") => limits::address(x),
             _ => limits::resets::counted_client(x),
         }
     }
