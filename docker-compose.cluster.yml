@@ -18,9 +18,13 @@ services:
     command: ["/start.sh"]
     deploy:
       replicas: 3
-    # The proxy's workers and ports.
-    env_file: &workers deploy/compose/${TROOP_PROXY_WORKERS:-builtin}.env
     environment:
+      <<: &proxy
+        TROOP_PROXY_WORKERS: ${TROOP_PROXY_WORKERS:-builtin}
+        # With the PROXY protocol, nodes know the addresses of clients.
+        TROOP_PROXY_LISTEN: 0.0.0.0:8000 proxy_protocol, 0.0.0.0:8443 ssl http2 proxy_protocol
+        TROOP_REAL_IP_HEADER: proxy_protocol
+        TROOP_TRUSTED_IPS: 172.30.8.0/24
       TROOP_CLUSTER: "on"
       TROOP_CLUSTER_NAME: compose/${COMPOSE_PROJECT_NAME}
       # start.sh creates both.
@@ -58,8 +62,8 @@ services:
       replicas: 2
     depends_on:
       troop: {condition: service_healthy}
-    env_file: *workers
     environment:
+      <<: *proxy
       TROOP_CLUSTER_FOLLOW: troop:8005
       TROOP_CLUSTER_FOLLOWER_SECRET: /home/kong/token
       TROOP_PREFIX: /tmp/node
@@ -77,7 +81,6 @@ services:
 
   load-balancer:
     image: haproxy:3.2-alpine
-    env_file: *workers
     restart: unless-stopped
     networks: [admin]
     # The Admin API is only available from this machine, because it has no TLS.

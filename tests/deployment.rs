@@ -78,16 +78,6 @@ fn settings_named_in_deployment_files_exist() {
     assert!(named > 10, "{named}");
 }
 
-/// The variables that the Compose file gives its nodes for this value of `proxy_workers`.
-fn variables_of_workers(workers: &str) -> Vec<(String, String)> {
-    let file = text(&format!("deploy/compose/{workers}.env"));
-    let lines = file.lines().filter(|line| !line.starts_with('#'));
-    let pairs = lines.map(|line| line.split_once('=').expect("a variable"));
-    pairs
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
-}
-
 /// The environments of all containers of a cluster, by the name of the container.
 fn environments(workers: &str) -> Vec<(String, BTreeMap<String, String>)> {
     let mut all = Vec::new();
@@ -102,7 +92,7 @@ fn environments(workers: &str) -> Vec<(String, BTreeMap<String, String>)> {
                     .iter()
                     .map(|(k, v)| (k.clone(), v.as_str().expect("a text")))
                     .map(|(k, v)| (k, v.replace("${COMPOSE_PROJECT_NAME}", "troop")))
-                    .chain(variables_of_workers(workers))
+                    .map(|(k, v)| (k, v.replace("${TROOP_PROXY_WORKERS:-builtin}", workers)))
                     .collect(),
             ));
         }

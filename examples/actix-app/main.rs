@@ -4,17 +4,19 @@
 //! the application share.
 
 use std::error::Error;
+use std::net::TcpListener;
 
 use actix_web::middleware::DefaultHeaders;
-use actix_web::{App, HttpServer, web};
+use actix_web::{App, web};
+use tokio::signal::unix::{SignalKind, signal};
 use troop::web::Gateway;
 
 #[actix_rt::main]
 pub async fn main() -> Result<(), Box<dyn Error>> {
     let address = std::env::var("APP_LISTEN").unwrap_or_else(|_| "127.0.0.1:8000".to_owned());
+    let mut terminate = signal(SignalKind::terminate())?;
     let gateway = Gateway::start(None).await?;
     let proxy = gateway.service();
-    let on_connect = proxy.on_connect();
 
     let app = move || {
         App::new()
@@ -25,11 +27,16 @@ pub async fn main() -> Result<(), Box<dyn Error>> {
             )
             .default_service(proxy.clone())
     };
-    let server = HttpServer::new(app).on_connect(on_connect);
-    // Without this, a proxied request goes on after its client has left.
-    let server = server.h1_allow_half_closed(false);
-    server.bind(address)?.run().await?;
+    let (listener, threads) = (
+        TcpListener::bind(address)?,
+        std::thread::available_parallelism()?,
+    );
+    gateway.service().serve(listener, threads, app).await?;
 
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
     gateway.stop().await;
     Ok(())
 }

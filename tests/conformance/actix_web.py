@@ -4,31 +4,7 @@ from recordings import Json
 
 # Requests that get another response, by scenario and case, each with the statuses that it gets instead.
 OTHER_RESPONSES: dict[str, dict[str, list[int]]] = {
-    "wire-conn/bad_requests": {
-        # actix-web rejects these itself, without a body.
-        "bad length": [400],
-        "bad version": [400],
-        "fold": [400],
-        "fragment": [400],
-        "garbage": [400],
-        "header without colon": [400],
-        "http 0.9": [400],
-        "no host": [400],
-        "nul": [400],
-        "space before colon": [400],
-        "space in path": [400],
-        "two hosts": [400],
-        # Like Kong, it accepts lines without CR.
-        "lf only": [200],
-    },
-    "wire-conn/chunked_requests": {"chunked and a length": [400], "two lengths": [400], "unknown coding": [400]},
-    # Only the first of several pipelined requests is served.
-    "wire-conn/keep_alive_and_pipelining": {"post between": [200], "two at once": [200]},
-    # It accepts at most 96 headers.
-    "wire-limits/large_heads": {"300 headers": [431]},
-    # It closes the connection after a handshake that has failed.
-    "wire-tls/websocket_over_tls": {"upstream does not upgrade": [200]},
-    # It can't send a status below 100.
+    # actix-web can't send a status below 100.
     "wire-up/upstream_odd_answers": {"status-099": [502]},
 }
 

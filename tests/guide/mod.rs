@@ -163,6 +163,6 @@ mod long {
             "the_commands_of_the_guide_work",
             "the_cluster_commands_of_the_readme_work",
         ];
-        support::run_on_actix_web(&tests, &[]);
+        support::run_on_actix_web(&tests);
     }
 }

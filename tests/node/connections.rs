@@ -67,9 +67,8 @@ fn websockets_survive_reloads_and_are_closed_when_the_node_stops() {
         node.log().contains("connections=5")
     });
     // Threads for blocking work start when they are needed, and end after an idle second.
-    // A server of actix-web has threads of its own, for as long as it has connections.
     wait_for("a reload leaves no threads behind", || {
-        node.threads() <= threads || support::uses_actix_web()
+        node.threads() <= threads
     });
     assert_eq!(node.metric("troop_connections_finishing"), 5.0);
     for (client, upstream) in &mut pairs {

@@ -28,14 +28,8 @@ fn start(settings: &[(&str, &str)]) -> (Node, Upstream) {
 
 /// The same for tests that count on the order and the number of HTTP/1 connections.
 fn start_with_one_worker() -> (Node, Upstream) {
-    // actix-web takes two descriptors for a connection.
-    let ulimit = if support::uses_actix_web() {
-        "-n 880"
-    } else {
-        "-n 512"
-    };
     start_limited(
-        ulimit,
+        "-n 512",
         &[("nginx_worker_processes", "1"), ("proxy_listen", "PROXY")],
     )
 }

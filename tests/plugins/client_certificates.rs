@@ -585,11 +585,3 @@ fn upstreams_can_get_certificates_that_nobody_verifies() {
     let fingerprint = request.header("X-Fingerprint").expect("a fingerprint");
     assert_eq!(fingerprint.len(), 40);
 }
-
-mod long {
-    #[test]
-    #[ignore = "takes minutes, needs all-tools"]
-    fn client_certificates_work_on_actix_web() {
-        support::run_on_actix_web(&["client_certificates::"], &[]);
-    }
-}

@@ -62,3 +62,11 @@ mod uploads;
 mod validation_limits;
 mod vault_references;
 mod webhooks;
+
+mod long {
+    #[test]
+    #[ignore = "takes minutes, needs all-tools, namespaces"]
+    fn all_tests_of_plugins_pass_on_actix_web() {
+        support::run_on_actix_web(&[]);
+    }
+}

@@ -195,8 +195,6 @@ fn requests_after_an_invalid_body_are_never_served() {
     });
 }
 
-/// actix-web parses requests before Troop sees them, and accepts a few of these. Such a request is
-/// forwarded with new framing, and what follows it isn't served.
 #[test]
 fn workers_of_actix_web_forward_nothing_malformed_or_hidden() {
     let upstream = Upstream::start("hello");
@@ -209,35 +207,14 @@ fn workers_of_actix_web_forward_nothing_malformed_or_hidden() {
     let chunked = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
     let bodies = INVALID_BODIES.iter().map(|body| format!("{chunked}{body}"));
     for message in REJECTED.iter().map(|it| (*it).to_owned()).chain(bodies) {
-        let before = upstream.count();
         let mut client = node.proxy.connect();
         client.send(message.replace('~', HIDDEN));
         let text = String::from_utf8_lossy(&client.rest().0).into_owned();
 
-        // The upstream closes its connection if it can't parse a request, which gives a 502.
-        assert!(text.matches("HTTP/1.").count() <= 1, "{message:?}: {text}");
-        assert!(!text.starts_with("HTTP/1.1 502"), "{message:?}: {text}");
-        let forwarded = &upstream.requests()[before..];
-        let is_served = text.starts_with("HTTP/1.1 200");
-        assert_eq!(forwarded.len(), usize::from(is_served), "{message:?}");
-
-        for request in forwarded {
-            let shown = request.shown();
-            let mut fields = request
-                .headers
-                .iter()
-                .flat_map(|(name, value)| [name, value]);
-            let is_clean = fields.all(|field| !field.contains(char::is_control));
-            assert!(
-                is_clean && !shown.contains("hidden"),
-                "{message:?}: {shown}"
-            );
-            assert!(
-                request.body.is_empty() && request.trailers.is_empty(),
-                "{message:?}: {shown}"
-            );
-            assert_eq!(request.header("Transfer-Encoding"), None, "{message:?}");
-        }
+        let is_rejected = text.starts_with("HTTP/1.1 4") || text.starts_with("HTTP/1.1 501 ");
+        assert!(is_rejected, "{message:?}: {text}");
+        assert_eq!(text.matches("HTTP/1.").count(), 1, "{message:?}: {text}");
+        assert_eq!(upstream.count(), 0, "{message:?}");
     }
 }
 

@@ -39,7 +39,7 @@ pub use postgres::PostgresServer;
 pub use recordings::with_verification;
 pub use tls_server::TlsTestServer;
 pub use upstream::Upstream;
-pub use workers::{WORKERS_VARIABLE, run_on_actix_web, uses_actix_web};
+pub use workers::{WORKERS_VARIABLE, run_on_actix_web};
 pub use yaml::yaml_documents;
 
 /// The folder of the repository.

@@ -8,14 +8,12 @@ use super::output;
 /// workers, apart from those that choose `proxy_workers` themselves.
 pub const WORKERS_VARIABLE: &str = "TROOP_PROXY_WORKERS";
 
-/// Whether [`WORKERS_VARIABLE`] has switched the tests to actix-web.
-pub fn uses_actix_web() -> bool {
-    std::env::var(WORKERS_VARIABLE).is_ok_and(|workers| workers == "actix-web")
-}
+/// The tests that can't pass on actix-web, each with its reason from `docs/how-to/actix-web.md`.
+const DIFFERENCES: &[(&str, &str)] = &[];
 
-/// Runs the tests of this suite that match `filters` on workers of actix-web, apart from those
-/// that match `skipped`.
-pub fn run_on_actix_web(filters: &[&str], skipped: &[&str]) {
+/// Runs the tests of this suite that match `filters` on workers of actix-web, apart from long
+/// trials and [`DIFFERENCES`]. Without filters, it runs all of them.
+pub fn run_on_actix_web(filters: &[&str]) {
     let mut command = Command::new(std::env::current_exe().expect("the binary of this test"));
     command.env(WORKERS_VARIABLE, "actix-web");
     command.args([
@@ -24,7 +22,7 @@ pub fn run_on_actix_web(filters: &[&str], skipped: &[&str]) {
         "--skip=actix_web",
         "--skip=long::",
     ]);
-    command.args(skipped.iter().map(|name| format!("--skip={name}")));
+    command.args(DIFFERENCES.iter().map(|(name, _)| format!("--skip={name}")));
 
     let done = output(command.args(filters));
     assert!(done.success, "{}{}", done.stdout, done.stderr);

@@ -1,4 +1,5 @@
-//! A client's connection: who the client is, and the limits that actix-web doesn't enforce.
+//! A connection of an application's `HttpServer`: who the client is, and the limits that
+//! actix-web doesn't enforce.
 //!
 //! actix-web owns the socket and has no way to close it from outside. So each connection keeps a
 //! duplicate of the socket, and a task that shuts it down when the node needs that.
@@ -20,13 +21,12 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, sleep};
 use troop_plugin::exchange::ClientInfo;
-use troop_proxy::handler::{ClientConnection, RequestHandler};
+use troop_proxy::handler::ClientConnection;
 use troop_proxy::server::counters::ConnectionPhase;
-use troop_proxy::server::lingering::Lingering;
 use troop_proxy::server::tls;
 use troop_proxy::server::worker::{ConnectionMonitor, Direction};
 
-use crate::worker::WebWorker;
+use crate::worker::{WebWorker, WorkerGroup};
 
 /// How often to check whether an HTTP/2 client with requests in progress is still connected.
 /// actix-web doesn't cancel its requests when it leaves.
@@ -35,15 +35,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the responses of a connection that is cut have for each step of their end.
 const LAST_WRITES: Duration = Duration::from_millis(50);
 
-/// Who has configured the server.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ServerOwner {
-    /// All requests are for the proxy, which therefore knows when a connection is idle.
-    Node,
-    /// The application's handlers may be using a connection that has no proxied request.
-    Application,
-}
-
 /// What the requests of a connection must react to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectionState {
@@ -51,16 +42,6 @@ pub enum ConnectionState {
     /// The node is stopping, so WebSockets should be closed.
     Stopping,
     Closed,
-}
-
-/// What the next bytes from an HTTP/1 client would be.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Input {
-    Expected,
-    /// A pipelined request: the previous one has been read, and its response isn't complete.
-    Pipelined,
-    /// The client has pipelined a request, so nothing else is served.
-    Refused,
 }
 
 /// Why the requests of a connection can't be proxied.
@@ -77,10 +58,7 @@ pub struct ConnectionHandle(Rc<Connection>);
 
 impl ConnectionHandle {
     /// `stream` is what `HttpServer::on_connect` passes.
-    pub fn of_application(
-        worker: Rc<WebWorker>,
-        stream: &dyn Any,
-    ) -> Result<Self, ConnectionError> {
+    pub fn new(group: &Arc<WorkerGroup>, stream: &dyn Any) -> Result<Self, ConnectionError> {
         let (tcp, session) = if let Some(tls) = stream.downcast_ref::<TlsStream<TcpStream>>() {
             let (tcp, session) = tls.get_ref();
             (tcp, Some(session))
@@ -97,35 +75,20 @@ impl ConnectionHandle {
             scheme: if session.is_some() { "https" } else { "http" },
             local: local.ip(),
             local_port: local.port(),
-            port: (worker.group.parts.external_port)(local.port()),
+            port: (group.parts.external_port)(local.port()),
             tls: session.map(|session| Arc::new(tls::facts(session))),
         };
 
-        let (client, monitor) = (ClientConnection::new(client, None), worker.state().watch());
-        Ok(Self::new(worker, tcp, client, monitor)?)
-    }
-
-    /// Starts to supervise a connection that is ready for HTTP.
-    pub fn new(
-        worker: Rc<WebWorker>,
-        tcp: &TcpStream,
-        client: Rc<ClientConnection>,
-        monitor: Rc<ConnectionMonitor>,
-    ) -> io::Result<Self> {
         let socket = StdStream::from(tcp.as_fd().try_clone_to_owned()?);
-        match worker.group.owner {
-            ServerOwner::Node => {
-                // This covers the end of a response, which waits in a buffer of actix-web.
-                #[cfg(target_os = "linux")]
-                SockRef::from(tcp).set_tcp_user_timeout(Some(worker.limits().send_timeout))?;
-            }
-            // A connection in this phase is never closed for being idle.
-            ServerOwner::Application => monitor.enter(ConnectionPhase::Writing),
-        }
+        let worker = WebWorker::current(group);
+        let monitor = worker.state().watch();
+        // The application's handlers may be using the connection. In this phase, it is never closed
+        // for being idle.
+        monitor.enter(ConnectionPhase::Writing);
 
         let connection = Rc::new(Connection {
             worker,
-            client,
+            client: ClientConnection::new(client, None),
             socket: RefCell::new(Some(socket)),
             monitor,
             state: watch::Sender::new(ConnectionState::Open),
@@ -136,9 +99,6 @@ impl ConnectionHandle {
             blocked_responses: Cell::new(0),
             last_response_turn: Cell::new(None),
             is_reusable: Cell::new(true),
-            input: Cell::new(Input::Expected),
-            has_unread_body: Cell::new(false),
-            lingering_task: Cell::new(None),
         });
         actix_rt::spawn(Rc::clone(&connection).supervise());
         Ok(Self(connection))
@@ -175,11 +135,6 @@ pub struct Connection {
     last_response_turn: Cell<Option<u64>>,
     /// False once a response has announced that the connection will be closed.
     is_reusable: Cell<bool>,
-    input: Cell<Input>,
-    /// Whether a response has started before its request was read to the end.
-    has_unread_body: Cell<bool>,
-    /// The monitor only wakes the supervisor, which passes that on to this task.
-    lingering_task: Cell<Option<Waker>>,
 }
 
 impl Connection {
@@ -196,8 +151,6 @@ impl Connection {
         self.served.set(self.served.get() + 1);
         self.in_progress.set(self.in_progress.get() + 1);
         self.worker.state().stats.request();
-        self.monitor.enter(ConnectionPhase::Writing);
-        self.monitor.moved(Direction::Read);
 
         if is_http2 {
             self.is_http2.set(true);
@@ -205,55 +158,13 @@ impl Connection {
         }
     }
 
-    /// If the request was turned away, its connection is the first to be closed for a new one.
-    pub fn end_request(&self, was_turned_away: bool) {
+    pub fn end_request(&self) {
         self.in_progress.set(self.in_progress.get() - 1);
-        if self.in_progress.get() > 0 || self.worker.group.owner == ServerOwner::Application {
-            return;
-        }
-
-        self.monitor.enter(ConnectionPhase::Waiting);
-        if was_turned_away {
-            self.monitor.offer_room();
-        }
-        if self.is_http2.get() {
-            self.wake_supervisor();
-        }
-    }
-
-    /// Notes that a request has been read to its end.
-    pub fn complete_request(&self) {
-        if self.expects_input() {
-            self.input.set(Input::Pipelined);
-        }
     }
 
     /// Notes that the last bytes of an HTTP/1 response are about to be sent.
     pub fn complete_response(&self) {
         self.last_response_turn.set(Some(self.worker.end_turn()));
-        if self.input.get() == Input::Refused {
-            self.shut_down(Shutdown::Read);
-        } else {
-            self.input.set(Input::Expected);
-        }
-    }
-
-    /// Whether an HTTP/1 client may send something now.
-    pub fn expects_input(&self) -> bool {
-        self.input.get() == Input::Expected
-    }
-
-    /// Makes the response in progress the last one, because a request was sent behind it.
-    #[cold]
-    pub fn refuse_pipelining(&self) {
-        if self.input.replace(Input::Refused) == Input::Refused {
-            return;
-        }
-
-        let details = "actix-web workers serve one request at a time on an HTTP/1 connection";
-        let engine = self.worker.engine();
-        engine.rejected(self.client.client.peer, "pipelined request", &details);
-        self.forbid_reuse();
     }
 
     /// Whether a new HTTP/1 request was sent before the client could have the previous response.
@@ -269,25 +180,6 @@ impl Connection {
 
     pub fn forbid_reuse(&self) {
         self.is_reusable.set(false);
-    }
-
-    /// Notes that the client may still be uploading when the connection is closed.
-    pub fn leave_body_unread(&self) {
-        self.has_unread_body.set(true);
-    }
-
-    /// Takes the result of a read after the last response, and is ready when the socket can be
-    /// closed.
-    pub fn poll_linger(
-        &self,
-        cx: &Context<'_>,
-        lingering: &mut Option<Lingering>,
-        read: Poll<io::Result<usize>>,
-    ) -> Poll<()> {
-        let start = || Lingering::start(&self.monitor, self.has_unread_body.get());
-        let lingering = lingering.get_or_insert_with(start);
-        self.lingering_task.set(Some(cx.waker().clone()));
-        lingering.poll(cx, &self.monitor, read)
     }
 
     /// Starts the send timeout: a response has handed a chunk to actix-web.
@@ -320,17 +212,14 @@ impl Connection {
     /// With [`Shutdown::Read`], actix-web still sends what it has buffered before it closes the
     /// connection.
     pub fn shut_down(&self, how: Shutdown) {
-        if let Some(socket) = &*self.socket.borrow() {
-            // This only fails if the connection is already closed.
-            let _ = socket.shutdown(how);
-        }
+        // This only fails if the connection is already closed.
+        self.with_socket(|socket| drop(socket.shutdown(how)));
     }
 
-    /// Sets whether closing the connection resets it, which tells the client that a response
-    /// without a length is incomplete.
-    pub fn reset_on_close(&self, resets: bool) {
+    /// Calls `act` unless actix-web has closed the connection.
+    pub fn with_socket(&self, act: impl FnOnce(SockRef<'_>)) {
         if let Some(socket) = &*self.socket.borrow() {
-            let _ = SockRef::from(socket).set_linger(resets.then_some(Duration::ZERO));
+            act(socket.into());
         }
     }
 
@@ -354,9 +243,6 @@ impl Connection {
             if self.socket.borrow().is_none() {
                 return Poll::Ready(None);
             }
-            if let Some(task) = self.lingering_task.take() {
-                task.wake();
-            }
             if self.worker.state().closing() {
                 self.enter(ConnectionState::Stopping);
             }
@@ -369,11 +255,6 @@ impl Connection {
         };
 
         tracing::debug!(client = %self.client.client.peer, reason, "closing a connection");
-        if self.in_progress.get() == 0 {
-            // A request that arrives now would be canceled after it has reached the upstream.
-            self.forbid_reuse();
-            return self.shut_down(Shutdown::Read);
-        }
 
         // WebSockets first send their Close frame. Then the other responses abort themselves,
         // because a body without a length would look complete after a normal close.
@@ -388,27 +269,17 @@ impl Connection {
         cx: &mut Context<'_>,
         probes: &mut Option<Interval>,
     ) -> Option<&'static str> {
-        let is_idle = self.in_progress.get() == 0;
-        if is_idle && self.worker.group.owner == ServerOwner::Application {
+        if self.in_progress.get() == 0 {
             return None;
         }
         if self.monitor.must_close() {
-            return Some("the node is stopping or needs room");
+            return Some("the node is stopping");
         }
         if self.is_send_overdue() {
             return Some("the client doesn't read");
         }
         if !self.is_http2.get() {
             return None;
-        }
-
-        if is_idle {
-            // actix-web keeps an HTTP/2 connection for as long as the client responds to pings.
-            // During a shutdown, it closes the connection itself, with a GOAWAY frame.
-            let limit = self.worker.limits().keepalive_timeout;
-            let has_expired =
-                !self.worker.state().draining() && self.monitor.is_expired(Direction::Read, limit);
-            return has_expired.then_some("idle for too long");
         }
 
         let probes = probes.get_or_insert_with(|| {

@@ -2,18 +2,19 @@
 //!
 //! [`ProxyService`] translates between the messages of actix-web and the engine of `troop_proxy`,
 //! which does all routing and forwarding. An application mounts the service in its `App`. With
-//! `proxy_workers = actix-web`, [`start_workers`] runs it on a server of the node's own.
+//! `proxy_workers = actix-web`, each worker of a node has such an `App`: see [`start_http1`].
 
+mod client;
 mod connection;
 mod exchange;
-mod port;
+mod gate;
+mod http1;
+mod payload;
 mod request;
 mod response;
-mod server;
 mod service;
-mod stream;
 mod websocket;
 mod worker;
 
-pub use server::start_workers;
+pub use http1::start_http1;
 pub use service::ProxyService;

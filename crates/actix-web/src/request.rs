@@ -1,11 +1,11 @@
-//! Translates requests of actix-web.
+//! Translates the requests of an application, which its middleware may have changed.
 //!
 //! The headers are written out as HTTP/1 again and given to Troop's own parser. That way, the same
 //! code checks limits, framing, targets and hosts for both servers.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -18,8 +18,6 @@ use futures_util::StreamExt;
 use troop_http::request_head::{self, HeadLimits, RequestHead};
 use troop_http::{Body, BodyError, BodySource, Framing, HttpError, Request, Version};
 use troop_proxy::deadline::Deadline;
-
-use crate::connection::Connection;
 
 /// Reads the request line and headers into `request`, and leaves their text in `text`.
 pub fn read_head(
@@ -132,7 +130,6 @@ fn write_header(name: &[u8], value: &[u8], text: &mut Vec<u8>) {
 /// would read and discard a chunked body without any limit.
 pub struct ClientData {
     payload: RefCell<Payload>,
-    connection: Rc<Connection>,
     /// The number of bytes so far.
     pub received: Cell<u64>,
     /// Whether a body has been read to its end.
@@ -141,11 +138,10 @@ pub struct ClientData {
 
 impl ClientData {
     /// Returns `None` if actix-web expects nothing after the headers.
-    pub fn new(payload: Payload, connection: &Rc<Connection>) -> Option<Rc<Self>> {
+    pub fn new(payload: Payload) -> Option<Rc<Self>> {
         (!matches!(payload, Payload::None)).then(|| {
             Rc::new(Self {
                 payload: RefCell::new(payload),
-                connection: Rc::clone(connection),
                 received: Cell::new(0),
                 is_read: Cell::new(false),
             })
@@ -163,6 +159,9 @@ impl ClientData {
                 }
                 Some(Err(PayloadError::EncodingCorrupted | PayloadError::Overflow)) => {
                     return Poll::Ready(Some(Err(BodyError::Malformed("invalid framing"))));
+                }
+                Some(Err(PayloadError::Io(error))) if error.kind() == ErrorKind::TimedOut => {
+                    return Poll::Ready(Some(Err(BodyError::Timeout)));
                 }
                 Some(Err(_)) => return Poll::Ready(Some(Err(BodyError::Incomplete))),
                 None => return Poll::Ready(None),
@@ -281,7 +280,6 @@ impl RequestBody {
         self.is_broken = matches!(next, Some(Err(_)));
         if next.is_none() || self.left == Some(0) {
             self.data.is_read.set(true);
-            self.data.connection.complete_request();
         }
         Poll::Ready(next)
     }

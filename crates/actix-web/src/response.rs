@@ -23,7 +23,7 @@ use crate::connection::ConnectionState;
 use crate::exchange::ActiveExchange;
 
 /// The most that is handed to actix-web at once, in bytes. The send timeout applies to each piece.
-const MAX_PIECE: usize = 64 * 1024;
+const MAX_PIECE: usize = 16 * 1024;
 
 /// The status and headers of a response. The builtin server's code writes them, so that both
 /// servers remove the same headers and choose the same framing.
@@ -184,7 +184,7 @@ impl ResponseBody {
         };
 
         if head.framing == Framing::UntilClose {
-            exchange.connection.reset_on_close(true);
+            exchange.client.reset_on_close(true);
         }
 
         let mut this = Self::with_body(exchange, body, size, head.framing);
@@ -215,8 +215,9 @@ impl ResponseBody {
                 Progress::Reading,
             ),
         };
-        let closed = (source.is_some() && (exchange.is_http2 || framing == Framing::UntilClose))
-            .then(|| Box::pin(exchange.connection.reaches(ConnectionState::Closed)) as _);
+        let is_cut = source.is_some() && (exchange.is_http2 || framing == Framing::UntilClose);
+        let connection = exchange.client.supervised().filter(|_| is_cut);
+        let closed = connection.map(|it| Box::pin(it.reaches(ConnectionState::Closed)) as _);
 
         Self {
             source,
@@ -298,7 +299,7 @@ impl ResponseBody {
         };
 
         if !self.is_tunnel {
-            let worker = Rc::clone(&self.exchange.connection.worker);
+            let worker = Rc::clone(self.exchange.client.worker());
             let x = self.exchange.get();
             worker.engine().filter(x, &mut chunk, is_last);
             if x.failed_body_filter.is_some() {
@@ -323,8 +324,11 @@ impl ResponseBody {
 
     /// Notes that the client gets all announced bytes, although their source has yet to end.
     fn deliver_early(&mut self) {
-        if !std::mem::replace(&mut self.was_delivered_early, true) && !self.exchange.is_http2 {
-            self.exchange.connection.complete_response();
+        if !std::mem::replace(&mut self.was_delivered_early, true)
+            && !self.exchange.is_http2
+            && let Some(connection) = self.exchange.client.supervised()
+        {
+            connection.complete_response();
         }
     }
 
@@ -333,10 +337,10 @@ impl ResponseBody {
             return;
         }
 
-        if is_sending {
-            self.exchange.connection.begin_send();
-        } else {
-            self.exchange.connection.end_send();
+        match self.exchange.client.supervised() {
+            Some(connection) if is_sending => connection.begin_send(),
+            Some(connection) => connection.end_send(),
+            None => {}
         }
         if let Some(source) = &self.source {
             source.set_blocked(is_sending && self.progress == Progress::Reading);
@@ -370,12 +374,19 @@ impl Drop for ResponseBody {
             return;
         }
 
-        let connection = &self.exchange.connection;
+        let ends_with_close =
+            self.framing == Framing::UntilClose && self.exchange.end == ExchangeEnd::Complete;
+        if ends_with_close {
+            self.exchange.client.reset_on_close(false);
+        }
+
+        let Some(connection) = self.exchange.client.supervised() else {
+            return;
+        };
         if !self.was_delivered_early {
             connection.complete_response();
         }
-        if self.framing == Framing::UntilClose && self.exchange.end == ExchangeEnd::Complete {
-            connection.reset_on_close(false);
+        if ends_with_close {
             // Otherwise, actix-web would wait for the client, which is waiting for the end.
             connection.shut_down(Shutdown::Read);
         }

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
+use std::sync::{self, Arc};
 use std::task::{Poll, Waker};
 
 use troop_proxy::engine::ProxyEngine;
@@ -11,70 +11,74 @@ use troop_proxy::server::worker::WorkerState;
 use troop_proxy::server::{ClientLimits, Worker};
 use troop_proxy::workers::{WorkerParts, Workers};
 
-use crate::connection::ServerOwner;
 use crate::response::HeaderNames;
 
 thread_local! {
     /// actix-web creates an `App` for each pair of thread and listener. They share one engine.
-    static CURRENT: RefCell<Weak<WebWorker>> = const { RefCell::new(Weak::new()) };
+    static CURRENT: RefCell<(sync::Weak<WorkerGroup>, Weak<WebWorker>)> =
+        const { RefCell::new((sync::Weak::new(), Weak::new())) };
 }
 
-/// What the threads of one server have in common.
+/// What the threads of an application have in common.
 pub struct WorkerGroup {
     pub parts: WorkerParts,
     pub workers: Arc<Workers>,
-    pub owner: ServerOwner,
 }
 
 /// The state that the connections of a thread share.
 pub struct WebWorker {
-    pub group: Arc<WorkerGroup>,
-    worker: Rc<Worker<ProxyEngine>>,
+    engine: Rc<ProxyEngine>,
+    state: Rc<WorkerState>,
     /// A buffer for the headers of one message at a time.
     pub head_buffer: RefCell<Vec<u8>>,
     pub header_names: RefCell<HeaderNames>,
     /// See [`WebWorker::end_turn`].
     turn: Cell<u64>,
     turn_counter: Cell<Option<Waker>>,
-    is_making_room: Cell<bool>,
 }
 
 impl WebWorker {
-    /// The worker of this thread, which is started by the first call.
-    pub fn current(group: &Arc<WorkerGroup>) -> Rc<Self> {
-        let running = CURRENT.with_borrow(Weak::upgrade);
-        if let Some(worker) = running.filter(|worker| Arc::ptr_eq(&worker.group, group)) {
-            return worker;
-        }
-
-        let worker = Rc::new(Self {
-            group: Arc::clone(group),
-            worker: group.workers.start_here(&group.parts),
+    pub fn new(server: &Worker<ProxyEngine>) -> Rc<Self> {
+        Rc::new(Self {
+            engine: Rc::clone(&server.handler),
+            state: Rc::clone(&server.shared),
             head_buffer: RefCell::default(),
             header_names: RefCell::default(),
             turn: Cell::new(0),
             turn_counter: Cell::new(None),
-            is_making_room: Cell::new(false),
-        });
-        CURRENT.set(Rc::downgrade(&worker));
-        actix_rt::spawn(Rc::clone(&worker).count_turns());
-        worker
+        })
     }
 
-    pub fn server(&self) -> &Worker<ProxyEngine> {
-        &self.worker
+    /// The worker of this thread of an application, which is started by the first call.
+    pub fn current(group: &Arc<WorkerGroup>) -> Rc<Self> {
+        let running = CURRENT.with_borrow(|(owner, worker)| {
+            worker
+                .upgrade()
+                .filter(|_| owner.as_ptr() == Arc::as_ptr(group))
+        });
+        running.unwrap_or_else(|| Self::start(group).0)
+    }
+
+    /// Starts the worker of this thread of an application.
+    pub fn start(group: &Arc<WorkerGroup>) -> (Rc<Self>, Rc<Worker<ProxyEngine>>) {
+        let server = group.workers.start_here(&group.parts);
+        let worker = Self::new(&server);
+
+        CURRENT.set((Arc::downgrade(group), Rc::downgrade(&worker)));
+        actix_rt::spawn(Rc::clone(&worker).count_turns());
+        (worker, server)
     }
 
     pub fn engine(&self) -> &ProxyEngine {
-        &self.worker.handler
+        &self.engine
     }
 
     pub fn state(&self) -> &Rc<WorkerState> {
-        &self.worker.shared
+        &self.state
     }
 
     pub fn limits(&self) -> &ClientLimits {
-        &self.worker.shared.limits
+        &self.state.limits
     }
 
     /// Returns a number for which [`WebWorker::is_turn`] is true until the current task yields.
@@ -98,19 +102,6 @@ impl WebWorker {
             Poll::<()>::Pending
         })
         .await;
-    }
-
-    /// Closes idle connections if the node has too many. Until then, the server accepts no more.
-    pub fn make_room(self: &Rc<Self>) {
-        if self.state().stats.has_room() || self.is_making_room.replace(true) {
-            return;
-        }
-
-        let worker = Rc::clone(self);
-        actix_rt::spawn(async move {
-            worker.state().wait_for_room().await;
-            worker.is_making_room.set(false);
-        });
     }
 }
 

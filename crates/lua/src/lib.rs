@@ -38,7 +38,7 @@ use troop_plugin::{Env, Reply};
 
 pub use current::LuaOwner;
 pub use native::changed_files;
-pub use process::{configure, restart_worker_ids, set_variables};
+pub use process::{configure, set_variables};
 pub use worker::garbage::collect_garbage;
 
 thread_local! {

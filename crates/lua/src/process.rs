@@ -46,11 +46,6 @@ pub fn register_worker() {
     }
 }
 
-/// Lets the next threads get IDs from 0 again, because they replace all earlier workers.
-pub fn restart_worker_ids() {
-    STARTED_WORKERS.store(0, Ordering::Relaxed);
-}
-
 /// Starts at 0.
 pub fn worker_id() -> usize {
     WORKER_ID.get().unwrap_or(0)

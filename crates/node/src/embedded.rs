@@ -58,8 +58,8 @@ impl Gateway {
         self.service.clone()
     }
 
-    /// Stops the node, and waits until it has sent its logs and saved its state. Stop the server
-    /// first. Dropping a gateway also stops it, but doesn't wait.
+    /// Stops the node, and waits until it has sent its logs and saved its state. Stop an
+    /// `HttpServer` first. Dropping a gateway also stops it, but doesn't wait.
     pub async fn stop(self) {
         drop(self.stop);
         let _ = self.stopped.await;

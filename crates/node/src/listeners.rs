@@ -15,7 +15,6 @@ use troop_proxy::server::{BoundListener, TlsListener};
 use troop_proxy::streams::{SessionLimit, StreamOptions};
 use troop_proxy::workers::TlsListeners;
 use troop_settings::Settings;
-use troop_settings::value::ProxyWorkers;
 use troop_snapshot::Snapshot;
 
 use crate::certificates::{self, ReplaceableCertificate};
@@ -55,11 +54,7 @@ pub fn proxy(
     settings: &Settings,
     bound: &mut Vec<BoundListener>,
 ) -> Result<Vec<BoundListener>, StartError> {
-    let workers = match settings.proxy_workers {
-        ProxyWorkers::Builtin => settings.workers(),
-        // One thread of actix-web accepts the connections for all workers.
-        ProxyWorkers::ActixWeb => 1,
-    };
+    let workers = settings.workers();
     let mut sockets = Vec::new();
     let http = usable(&settings.proxy_listen).map(|listen| ("proxy_listen", listen));
     let streams = usable(&settings.stream_listen).map(|listen| ("stream_listen", listen));

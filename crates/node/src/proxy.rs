@@ -329,14 +329,19 @@ fn start(
         streams: listeners::streams(settings, snapshot, services)?,
         listener_sockets: listener_sockets.clone(),
         external_port: Arc::new(move |port| port_maps.external_port(port)),
+        start_http1: match settings.proxy_workers {
+            ProxyWorkers::Builtin => None,
+            ProxyWorkers::ActixWeb => Some(troop_actix_web::start_http1),
+        },
         ready: ready.clone(),
     };
 
-    let count = settings.workers();
-    let workers = match settings.proxy_workers {
-        ProxyWorkers::Builtin => start_builtin(threads, count, &parts, sockets),
-        ProxyWorkers::ActixWeb => start_actix_web(count, &parts, sockets),
-    };
+    // Without ports, the only workers are those of an application that mounts the proxy.
+    if parts.start_http1.is_some() && sockets.is_empty() && listener_sockets.is_none() {
+        return Ok((Arc::default(), parts));
+    }
+
+    let workers = start_workers(threads, settings.workers(), &parts, sockets);
     let workers = workers.map_err(|error| StartError::Io {
         what: "cannot start the workers",
         error,
@@ -344,7 +349,7 @@ fn start(
     Ok((workers, parts))
 }
 
-fn start_builtin(
+fn start_workers(
     threads: &mut Threads,
     count: usize,
     parts: &WorkerParts,
@@ -360,20 +365,4 @@ fn start_builtin(
         new_thread.spawn(return_free_memory());
     }
     workers.map(Arc::new)
-}
-
-fn start_actix_web(
-    count: usize,
-    parts: &WorkerParts,
-    sockets: &[BoundListener],
-) -> io::Result<Arc<Workers>> {
-    // Without ports, the only workers are those of an application that mounts the proxy.
-    if sockets.is_empty() {
-        return Ok(Arc::default());
-    }
-
-    // Each server has new threads, and Lua plugins expect a worker with the ID 0.
-    troop_lua::restart_worker_ids();
-    let on_thread = || drop(actix_rt::spawn(return_free_memory()));
-    troop_actix_web::start_workers(count, parts.clone(), sockets, on_thread)
 }

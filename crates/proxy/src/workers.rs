@@ -6,6 +6,7 @@
 //! spare buffers. They still follow changes of the configuration.
 
 use std::io;
+use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,6 +39,9 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 /// pause of the process, they would handle waiting requests before anything could tell them.
 pub type MayServe = (bool, Option<Instant>);
 
+/// Gives a new worker its [`Worker::http1_service`].
+pub type StartHttp1 = fn(Rc<Worker<ProxyEngine>>) -> Pin<Box<dyn Future<Output = io::Result<()>>>>;
+
 /// What is needed to create workers.
 #[derive(Clone)]
 pub struct WorkerParts {
@@ -58,6 +62,8 @@ pub struct WorkerParts {
     pub external_port: Arc<dyn Fn(u16) -> u16 + Send + Sync>,
     /// Runs on the thread of each worker, before it serves its first request.
     pub on_start: Arc<dyn Fn() + Send + Sync>,
+    /// Set if another implementation serves the requests of HTTP/1.
+    pub start_http1: Option<StartHttp1>,
     /// For cluster nodes, whether the node may serve. Otherwise it might accept revoked
     /// credentials, so all requests get 503.
     pub ready: Option<watch::Receiver<MayServe>>,
@@ -65,7 +71,7 @@ pub struct WorkerParts {
 
 impl WorkerParts {
     /// The options for the connections of a listener of `proxy_listen`.
-    pub fn listener_options(&self, bound: &BoundListener) -> ListenerOptions {
+    fn listener_options(&self, bound: &BoundListener) -> ListenerOptions {
         let (address, listen) = (bound.address, &bound.listen);
         let tls = self.tls.as_ref().filter(|_| listen.ssl);
         ListenerOptions {
@@ -248,7 +254,7 @@ impl WorkerCore {
     }
 }
 
-/// Runs a worker with Troop's own server.
+/// Runs a worker that accepts connections from its own sockets.
 async fn work(
     index: usize,
     parts: WorkerParts,
@@ -268,6 +274,12 @@ async fn work(
             parts.connection_limit.clone(),
         )
     });
+
+    if let Some(start_http1) = parts.start_http1
+        && let Err(error) = start_http1(Rc::clone(&worker)).await
+    {
+        tracing::error!(%error, "worker serves HTTP/1 with the builtin server");
+    }
 
     parts.wait_for_cluster(&mut stages).await;
     core.open(&parts);
@@ -293,6 +305,7 @@ async fn work(
         let listener_worker = ListenerWorker {
             index,
             engine: Rc::clone(&engine),
+            http1_service: worker.http1_service.get().cloned(),
             streams,
             tls: tls.http2,
             limits: parts.limits,
@@ -353,9 +366,8 @@ impl Default for Workers {
 }
 
 impl Workers {
-    /// Starts a worker on the current thread, for a server that accepts connections itself. It
-    /// must hold a [`listening`](crate::server::worker::WorkerState::listening) guard while
-    /// connections may arrive: once the worker has ended, its engine responds with 503.
+    /// Starts a worker without sockets on the current thread, which belongs to an application. Once
+    /// the worker has ended, its engine responds with 503.
     pub fn start_here(&self, parts: &WorkerParts) -> Rc<Worker<ProxyEngine>> {
         let mut core = WorkerCore::new(parts, Arc::clone(&self.draining));
         core.open(parts);

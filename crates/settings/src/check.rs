@@ -6,7 +6,7 @@ use schema::host::HostPort;
 use troop_model::{VaultKind, pem};
 use troop_plugin::registry::{self, UnavailablePlugin};
 
-use crate::value::{ClientVerification, Database, ProxyWorkers};
+use crate::value::{ClientVerification, Database};
 use crate::{Listen, Settings, followers, ingress, memory};
 
 /// The lowest `cluster_max_counters`. Fewer would drop counts all the time, and 0 could be
@@ -43,7 +43,6 @@ pub fn all(settings: &Settings, errors: &mut Vec<String>) {
     plugins(settings, errors);
     certificates(settings, errors);
     proxy(settings, errors);
-    actix_web_workers(settings, errors);
     tracing(settings, errors);
     admin_api(settings, errors);
     dns(settings, errors);
@@ -81,30 +80,6 @@ fn addresses(settings: &Settings, errors: &mut Vec<String>) {
     }
     if settings.listener_addresses.is_empty() {
         errors.push("listener_ports needs at least one address in listener_addresses".into());
-    }
-}
-
-/// Rejects what the server of actix-web can't do.
-fn actix_web_workers(settings: &Settings, errors: &mut Vec<String>) {
-    if settings.proxy_workers != ProxyWorkers::ActixWeb {
-        return;
-    }
-
-    let has_proxy_protocol = settings.proxy_listen.iter().any(|it| it.proxy_protocol);
-    for (is_used, feature) in [
-        (
-            has_proxy_protocol,
-            "the flag proxy_protocol of proxy_listen",
-        ),
-        (!settings.stream_listen.is_empty(), "stream_listen"),
-        (settings.listener_ports.is_some(), "listener_ports"),
-    ] {
-        if is_used {
-            errors.push(format!(
-                "proxy_workers = actix-web doesn't support {feature}; remove it, or use the \
-                builtin workers"
-            ));
-        }
     }
 }
 

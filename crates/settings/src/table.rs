@@ -381,9 +381,7 @@ settings! {
     // Connections and limits.
     /// Number of threads that handle requests, or `auto` for one per CPU core.
     nginx_worker_processes: WorkerCount = "auto" = nginx_main_worker_processes [live];
-    /// The HTTP server of the proxy: Troop's own (`builtin`), or that of `actix-web`.
-    /// The latter can't serve gRPC clients, the PROXY protocol, `stream_listen` or
-    /// `listener_ports`.
+    /// What serves the proxy's HTTP/1 requests: Troop's own code (`builtin`), or `actix-web`.
     proxy_workers: ProxyWorkers = "builtin";
     /// How long connections can continue after a reload or during shutdown. 0: no limit after a
     /// reload, and 30 seconds during shutdown. If a reload changes this, connections from before

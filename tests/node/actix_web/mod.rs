@@ -3,9 +3,9 @@
 //! `TROOP_PROXY_WORKERS=actix-web` in the environment of any test gives its nodes that setting.
 //! The tests in this file use it to run other tests again.
 
+mod memory;
 mod mounted;
 mod protocol;
-mod refusals;
 
 use support::run_on_actix_web;
 
@@ -13,13 +13,10 @@ const ACTIX_WEB: (&str, &str) = ("proxy_workers", "actix-web");
 
 #[test]
 fn each_kind_of_traffic_is_balanced_limited_and_timed_out() {
-    run_on_actix_web(
-        &[
-            "traffic_kinds::round_robin",
-            "traffic_kinds::least_connections",
-        ],
-        &[],
-    );
+    run_on_actix_web(&[
+        "traffic_kinds::round_robin",
+        "traffic_kinds::least_connections",
+    ]);
 }
 
 #[test]
@@ -30,13 +27,23 @@ fn reloads_and_stops_lose_nothing() {
         "connections::websockets_survive_reloads",
         "http2::a_stopping_node_finishes_streams",
     ];
-    run_on_actix_web(&tests, &[]);
+    run_on_actix_web(&tests);
+}
+
+#[test]
+fn limits_and_framing_are_those_of_the_builtin_server() {
+    run_on_actix_web(&[
+        "content_length::",
+        "descriptors::idle_clients",
+        "overload::a_rejected_client_gets_503",
+        "overload::rejected_uploads",
+    ]);
 }
 
 #[test]
 #[ignore = "needs python"]
 fn some_of_kongs_scenarios_pass() {
-    run_on_actix_web(&["conformance::trusted"], &[]);
+    run_on_actix_web(&["conformance::trusted"]);
 }
 
 mod long {
@@ -48,31 +55,8 @@ mod long {
 
     #[test]
     #[ignore = "takes minutes, needs all-tools, namespaces"]
-    fn all_of_kongs_scenarios_pass() {
-        run_on_actix_web(&["conformance::"], &[]);
-    }
-
-    #[test]
-    #[ignore = "takes minutes, needs all-tools"]
-    fn connections_are_handled_as_by_the_builtin_workers() {
-        let modules = [
-            "connections::",
-            "content_length::",
-            "descriptors::",
-            "http2::",
-            "overload::",
-            "three_nodes::",
-            "tls::",
-            "traffic_kinds::",
-        ];
-        // These need what actix-web can't do.
-        let skipped = [
-            "a_hanging_tcp_service_leaves_connections_for_http",
-            "an_http2_client_that_is_turned_away_is_asked_to_leave",
-            "listeners_support_http2_only_with_the_http2_flag",
-            "the_proxy_protocol_sets_the_address_of_the_client",
-        ];
-        run_on_actix_web(&modules, &skipped);
+    fn all_tests_of_nodes_pass_on_actix_web() {
+        run_on_actix_web(&[]);
     }
 
     #[test]
@@ -94,8 +78,18 @@ mod long {
     #[test]
     #[ignore = "takes minutes, needs all-tools"]
     fn stock_mcp_clients_work() {
+        run_stock_tests(&["mcp"]);
+    }
+
+    #[test]
+    #[ignore = "takes minutes, needs all-tools"]
+    fn h2spec_passes_and_streams_do_not_harm_each_other() {
+        run_stock_tests(&["nginx", "test_http2_isolation.py"]);
+    }
+
+    fn run_stock_tests(arguments: &[&str]) {
         let mut command = Command::new(root().join("tests/stock/run.sh"));
-        command.arg("mcp").env("TROOP", program());
+        command.args(arguments).env("TROOP", program());
 
         let done = output(command.env(WORKERS_VARIABLE, "actix-web"));
         assert!(done.success, "{}{}", done.stdout, done.stderr);

@@ -7,11 +7,14 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use actix_web::{App, HttpServer};
+use actix_web::{App, HttpResponse, HttpServer, web};
 use nix::sys::signal::Signal;
 use serde_json::json;
-use support::{Client, Folder, Process, Upstream, free_ports, root, troop, wait_for};
+use support::http2::{Frames, HEADERS, get, run};
+use support::{Client, Folder, Process, Response, Upstream, free_ports, root, troop, wait_for};
 use troop::web::Gateway;
+
+use super::memory::pipeline;
 
 /// The address of an application. It is only set for the copies of a test that run one.
 const ADDRESS: &str = "APP_LISTEN";
@@ -73,6 +76,30 @@ impl Application {
             ("cluster_listen", &listen.to_string()),
             ("cluster_seeds", &seeds.join(",")),
         ])
+    }
+
+    /// Starts an application with one route for all paths.
+    fn with_route_to(upstream: &Upstream) -> Self {
+        let app = Self::start(&[]);
+        wait_for("the application serves", || {
+            app.server.responds_with(404, "/")
+        });
+
+        app.admin
+            .add("/services", json!({"name": "s", "url": upstream.url()}));
+        app.admin.add("/services/s/routes", json!({"paths": ["/"]}));
+        app
+    }
+
+    /// Resident memory in bytes.
+    fn resident(&self) -> usize {
+        let sizes = std::fs::read_to_string(format!("/proc/{}/statm", self.process.0.id()));
+        let pages = sizes
+            .expect("Linux")
+            .split(' ')
+            .nth(1)
+            .map(str::parse::<usize>);
+        pages.expect("a second number").expect("a number") * 4_096
     }
 
     fn run(&self, arguments: &[&str]) -> support::Output {
@@ -186,6 +213,145 @@ fn requests_are_rejected_if_the_clients_address_is_unknown() {
         app.server.get("/").expect(500)["message"],
         "the client's address is unknown"
     );
+}
+
+#[test]
+fn pipelines_take_little_memory_in_the_example() {
+    if Application::is_this_process(run_example) {
+        return;
+    }
+    let (upstream, requests) = Upstream::manual();
+    let app = Application::with_route_to(&upstream);
+
+    let before = app.resident();
+    let _open = pipeline(app.server, &requests);
+    let after = app.resident();
+    assert!(after <= 2 * before, "{after} against {before}");
+}
+
+#[test]
+fn bodies_and_websockets_pass_the_middleware_of_the_example() {
+    if Application::is_this_process(run_example) {
+        return;
+    }
+    let (upstream, requests) = Upstream::manual();
+    let app = Application::with_route_to(&upstream);
+
+    // All of this happens on one connection.
+    let mut client = app.server.connect();
+    client.send("GET /hello HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi");
+    client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n");
+    assert_eq!(client.response().text(), "Hello from the application\n");
+
+    client.send("2\r\ncd\r\n0\r\n\r\n");
+    let mut uploaded = requests.recv().expect("the upload");
+    assert_eq!(upstream.requests()[0].text(), "abcd");
+    uploaded.send("HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n");
+    assert_eq!(client.response().header("X-Served-By"), Some("my-app"));
+
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    client.send(format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}"));
+    let mut switching = requests.recv().expect("the handshake");
+    switching.send(format!("HTTP/1.1 101 Switching\r\n{upgrade}"));
+    assert!(client.read_until("\r\n\r\n").contains("my-app"));
+
+    client.send(b"\x81\x82\0\0\0\0hi");
+    switching.expect(b"\x81\x82\0\0\0\0hi");
+    switching.send(b"\x81\x03you");
+    client.expect(b"\x81\x03you");
+
+    // What actix-web rejects must not reach the proxy without the middleware.
+    assert_eq!(app.server.get("/?q=\"").status, 400);
+}
+
+#[test]
+fn handlers_of_an_application_get_bodies_and_the_frames_of_websockets() {
+    let with_handlers = async {
+        let gateway = Gateway::start(None).await.expect("a node");
+        let echo_frames = async |frames: web::Payload| {
+            let mut response = HttpResponse::SwitchingProtocols();
+            response.upgrade("websocket").streaming(frames)
+        };
+        let app = move || {
+            App::new()
+                .route("/", web::post().to(async |body: web::Bytes| body))
+                .route("/", web::get().to(echo_frames))
+        };
+
+        let listener = std::net::TcpListener::bind(std::env::var(ADDRESS).expect("an address"));
+        let (proxy, threads) = (gateway.service(), std::num::NonZeroUsize::MIN);
+        let served = proxy.serve(listener.expect("a port"), threads, app).await;
+        served.expect("a server");
+        std::future::pending::<()>().await;
+    };
+    if Application::is_this_process(|| actix_rt::System::new().block_on(with_handlers)) {
+        return;
+    }
+    let app = Application::start(&[]);
+    wait_for("the application serves", || app.server.accepts());
+
+    let (mut client, body) = (app.server.connect(), "x".repeat(200_000));
+    client.send(
+        "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 200000\r\n\r\n",
+    );
+    client.expect("HTTP/1.1 100 Continue\r\n\r\n");
+    client.send(&body);
+    assert!(client.response().text() == body);
+
+    client.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n");
+    assert!(client.read_until("\r\n\r\n").starts_with("HTTP/1.1 101"));
+    client.send("frame");
+    client.expect("frame");
+}
+
+/// Runs an `HttpServer` with HTTP/2, whose proxy only accepts that below `/http2`.
+async fn run_http_server() {
+    let gateway = Gateway::start(None).await.expect("a node");
+    let proxy = gateway.service();
+    let on_connect = proxy.on_connect();
+
+    let server = HttpServer::new(move || {
+        let with_http2 = web::scope("/http2").default_service(proxy.clone().accept_http2());
+        App::new()
+            .service(with_http2)
+            .default_service(proxy.clone())
+    });
+    let server = server
+        .workers(1)
+        .on_connect(on_connect)
+        .h1_allow_half_closed(false);
+    let server = server.bind_auto_h2c(std::env::var(ADDRESS).expect("an address"));
+    server.expect("a port").run().await.expect("a server");
+}
+
+#[test]
+fn an_http_server_gets_http2_only_by_choice_and_serves_no_pipelined_request() {
+    if Application::is_this_process(|| actix_rt::System::new().block_on(run_http_server())) {
+        return;
+    }
+    let upstream = Upstream::respond(|request| Response::ok(request.body.clone()));
+    let app = Application::with_route_to(&upstream);
+
+    run(async {
+        let mut client = Frames::open(app.server.address).await;
+        for (stream, path, status) in [(1, "/http2/a", "200"), (3, "/", "505")] {
+            client.send(get(stream, path)).await;
+            assert_eq!(client.until(|it| it.kind == HEADERS).await.status(), status);
+        }
+    });
+
+    // Requests that wait for their responses may share a connection.
+    let request = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi";
+    let mut client = app.server.connect();
+    for _ in 0..20 {
+        client.send(request);
+        assert_eq!(client.response().text(), "hi");
+    }
+
+    client.send(request.repeat(2));
+    assert_eq!(client.response().text(), "hi");
+    assert_eq!(client.rest().0, b"");
+    assert_eq!(upstream.count(), 22);
 }
 
 #[test]

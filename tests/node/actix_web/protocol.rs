@@ -5,7 +5,9 @@ use std::io::Write;
 use std::net::Shutdown;
 
 use serde_json::json;
-use support::http2::{END_HEADERS, END_STREAM, Frames, HEADERS, frame, get, request, run};
+use support::http2::{
+    CANCEL, END_HEADERS, END_STREAM, Frames, HEADERS, frame, get, request, reset, run,
+};
 use support::{Client, Connection, Folder, HTTP2, Node, Response, Upstream, curl, wait_for};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -240,15 +242,10 @@ fn a_refused_websocket_has_a_readable_response_and_opens_no_tunnel() {
         let mut client = send(node, format!("{HANDSHAKE}\r\n"));
         let mut refusing = requests.recv().expect("the request");
         refusing.send("HTTP/1.1 403 No\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nno\r\n");
-        let head = client.read_until("\r\n\r\n");
+        assert!(client.read_until("\r\n\r\n").contains("chunked"));
 
         refusing.send("0\r\n\r\n");
-        if head.contains("chunked") {
-            client.expect("2\r\nno\r\n0\r\n\r\n");
-        } else {
-            client.send("GET /hidden");
-            assert_eq!(text_until_closed(&mut client), "no");
-        }
+        client.expect("2\r\nno\r\n0\r\n\r\n");
 
         refusing.stream().shutdown(Shutdown::Write).expect("open");
         assert_eq!(text_until_closed(&mut refusing), "");
@@ -256,7 +253,7 @@ fn a_refused_websocket_has_a_readable_response_and_opens_no_tunnel() {
 }
 
 #[test]
-fn an_offer_to_upgrade_to_h2c_is_ignored_and_keeps_the_body() {
+fn an_offer_to_upgrade_to_h2c_is_ignored_and_keeps_the_body_and_the_connection() {
     let upstream = Upstream::respond(|request| {
         Response::ok(format!(
             "{:?} {}",
@@ -270,11 +267,7 @@ fn an_offer_to_upgrade_to_h2c_is_ignored_and_keeps_the_body() {
         let mut client = node.proxy.connect();
         for _ in 0..2 {
             client.send(request);
-            let response = client.response();
-            assert_eq!(response.text(), "None hi");
-            if response.header("Connection") == Some("close") {
-                client = node.proxy.connect();
-            }
+            assert_eq!(client.response().text(), "None hi");
         }
     });
 }
@@ -359,4 +352,93 @@ fn silent_connections_make_room_for_new_clients() {
         let _silent: Vec<Connection> = (0..120).map(|_| Client::to(port).connect()).collect();
         assert_eq!(node.proxy.get("/").text(), "hello", "{port}");
     }
+}
+
+#[test]
+fn pipelined_requests_get_their_responses_in_order() {
+    let upstream = Upstream::serve(|request, connection| {
+        let body = if request.method == "HEAD" {
+            ""
+        } else {
+            &request.path
+        };
+        write!(
+            connection,
+            "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{body}"
+        )
+    });
+    for_each_server(&upstream, &[], |node| {
+        let mut client = send(
+            node,
+            "GET /a HTTP/1.1\r\nHost: a\r\n\r\nHEAD /b HTTP/1.1\r\nHost: a\r\n\r\n\
+            POST /c HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi\
+            POST /d HTTP/1.0\r\nConnection: keep-alive\r\n\r\nGET /e HTTP/1.0\r\n\r\n",
+        );
+
+        assert_eq!(client.response().text(), "/a");
+        assert_eq!(client.response_to("HEAD").expect("a response").status, 200);
+        assert_eq!(client.response().text(), "/c");
+        assert_eq!(client.response().header("Connection"), Some("keep-alive"));
+        assert!(text_until_closed(&mut client).ends_with("\r\n\r\n/e"));
+    });
+}
+
+#[test]
+fn valid_requests_that_actix_web_rejects_are_proxied() {
+    let upstream = Upstream::respond(|request| Response::ok(request.body.clone()));
+    for_each_server(&upstream, &[], |node| {
+        let mut client = node.proxy.connect();
+        for (target, headers) in [
+            ("/?q=café&filter={\"a\":1}", String::new()),
+            ("/`", String::new()),
+            ("/", "X: y\r\n".repeat(100)),
+            ("/", format!("X: {}\r\n", "y".repeat(8_000))),
+            ("/", "Content-Type: a/b\r\n".repeat(2)),
+        ] {
+            let head = format!("POST {target} HTTP/1.1\r\nHost: a\r\n{headers}");
+            client.send(format!("{head}Content-Length: 2\r\n\r\nhi"));
+            assert_eq!(client.response().text(), "hi", "{head}");
+        }
+    });
+}
+
+#[test]
+fn a_canceled_http2_request_ends_at_the_upstream() {
+    let (upstream, requests) = Upstream::manual();
+    for_each_server(&upstream, &[], |node| {
+        run(async {
+            let mut client = Frames::open(node.proxy.address).await;
+            client.send(get(1, "/")).await;
+            let mut quiet = requests.recv().expect("the request");
+            quiet.send(format!("{CHUNKED}2\r\nhi\r\n"));
+            client.until(|it| it.kind == HEADERS).await;
+
+            client.send(reset(1, CANCEL)).await;
+            assert_eq!(quiet.rest().0, b"");
+        });
+    });
+}
+
+#[test]
+fn the_proxy_protocol_names_the_client() {
+    let upstream =
+        Upstream::respond(|request| Response::ok(format!("{:?}", request.header("X-Real-IP"))));
+    let node = Node::with_route_to(
+        &upstream,
+        &[
+            super::ACTIX_WEB,
+            ("proxy_listen", "PROXY proxy_protocol"),
+            ("real_ip_header", "proxy_protocol"),
+            ("trusted_ips", "127.0.0.1"),
+        ],
+    );
+
+    let response = send(
+        &node,
+        format!("PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n{GET}"),
+    )
+    .response();
+    assert_eq!(response.text(), "Some(\"192.0.2.1\")");
+    // Only actix-web omits this header.
+    assert_eq!(response.header("Connection"), None);
 }

@@ -40,6 +40,18 @@ const SETTLING: Duration = Duration::from_secs(11);
 #[test]
 #[ignore = "takes minutes"]
 fn a_healthy_route_does_not_notice_the_bad_day_of_all_others() {
+    run_bad_day("-n 4096", &[]);
+}
+
+/// The cap ends a process that exceeds it. It also counts memory that is only reserved.
+#[test]
+#[ignore = "takes minutes"]
+fn workers_of_actix_web_survive_the_bad_day_under_a_memory_cap() {
+    let ulimit = format!("-n 4096 && ulimit -d {}", 2 * MEMORY_LIMIT * 1024);
+    run_bad_day(&ulimit, &[("proxy_workers", "actix-web")]);
+}
+
+fn run_bad_day(ulimit: &str, settings: &[(&str, &str)]) {
     let seconds = std::env::var("BAD_DAY_SECONDS");
     let seconds: u64 = seconds.map_or(600, |text| text.parse().expect("a number of seconds"));
     let waves = seconds.div_ceil(WAVE.as_secs()).max(UPGRADES);
@@ -54,7 +66,10 @@ fn a_healthy_route_does_not_notice_the_bad_day_of_all_others() {
         Response::ok(body.clone()).with("Content-Type", "application/json")
     });
     let (troubles, (events, event_requests)) = (Troubles::start(), Upstream::manual());
-    let node = start_node(&troubles, &healthy, &events);
+    let limit = format!("{MEMORY_LIMIT}m");
+    let settings = [settings, &[HTTP2, ("memory_limit", &limit)]].concat();
+    let node = Node::start_limited(ulimit, &settings);
+    configure(&node, &troubles, &healthy, &events);
     let restriction = node.add_plugin("ip-restriction", json!({"deny": ["10.0.0.0"]}));
     let restriction = format!("/plugins/{}", restriction["id"].as_str().expect("an ID"));
 
@@ -173,10 +188,7 @@ fn settled_memory(node: &Node) -> usize {
     }
 }
 
-fn start_node(troubles: &Troubles, healthy: &Upstream, events: &Upstream) -> Node {
-    let limit = format!("{MEMORY_LIMIT}m");
-    let node = Node::start_limited("-n 4096", &[HTTP2, ("memory_limit", &limit)]);
-
+fn configure(node: &Node, troubles: &Troubles, healthy: &Upstream, events: &Upstream) {
     let transformer = json!({"add": {"json": ["added:yes"]}, "remove": {"json": ["secret"]}});
     let unused = (0..ROUTES)
         .map(|n| json!({"paths": [format!("/unused/{n}/")], "plugins": [{"name": "cors"}]}));
@@ -204,7 +216,6 @@ fn start_node(troubles: &Troubles, healthy: &Upstream, events: &Upstream) -> Nod
     let file = folder.write("troop.json", document.to_string());
     let done = node.run(&["config", "db_import", &file]);
     assert!(done.success, "{}", done.stderr);
-    node
 }
 
 /// What the client of the healthy route has seen, and the most memory in that time, in MiB.

@@ -37,18 +37,12 @@ const KINDS: [Kind; 7] = [
 /// The kinds share a node. Each has a thread with its name.
 pub fn for_each_kind(exceptions: &[(Kind, &str)], test: impl Fn(&Traffic<'_>) + Sync) {
     let [stream_port] = free_ports();
-    // Workers of actix-web refuse gRPC and streams.
-    let (streams, refused) = if support::uses_actix_web() {
-        ("off".to_owned(), &[Kind::Grpc, Kind::Tcp][..])
-    } else {
-        (stream_port.to_string(), &[][..])
-    };
-    let node = Node::start(&[HTTP2, ("stream_listen", &streams)]);
+    let node = Node::start(&[HTTP2, ("stream_listen", &stream_port.to_string())]);
 
     let (node, test) = (&node, &test);
     std::thread::scope(|scope| {
         for kind in KINDS {
-            if refused.contains(&kind) || exceptions.iter().any(|(excepted, _)| *excepted == kind) {
+            if exceptions.iter().any(|(excepted, _)| *excepted == kind) {
                 continue;
             }
             let thread = std::thread::Builder::new().name(format!("{kind:?}"));

@@ -22,7 +22,7 @@ use troop_plugin::Descriptor;
 use troop_proxy::client::connection_limit::ConnectionLimit;
 use troop_proxy::server::{BoundListener, ConnectionCounters};
 use troop_settings::Settings;
-use troop_settings::value::{LogTarget, ProxyWorkers, Role};
+use troop_settings::value::{LogTarget, Role};
 use troop_snapshot::listeners::PortNumber;
 
 use crate::certificates::ListenerKind;
@@ -92,10 +92,10 @@ impl StartingNode {
         mut mode: StartMode,
     ) -> Result<Node, StartError> {
         let shares = descriptors::share(self.chosen.followers.is_some());
-        let max_clients = match self.settings.proxy_workers {
-            ProxyWorkers::Builtin => shares.clients,
-            // These workers keep a second descriptor of each connection.
-            ProxyWorkers::ActixWeb => shares.clients / 2,
+        let max_clients = match mode {
+            // The proxy keeps a second descriptor of each connection of an `HttpServer`.
+            StartMode::Embedded(_) => shares.clients / 2,
+            _ => shares.clients,
         };
         let counters = Arc::new(ConnectionCounters::new(max_clients));
         let running = self.report_status(&counters);

@@ -17,6 +17,7 @@ use troop_model::listen::Listen;
 use troop_snapshot::listeners::{PortNumber, PortOptions, PortProtocol};
 
 use crate::engine::ProxyEngine;
+use crate::server::http1::service::Http1Service;
 use crate::server::{
     BoundListener, ClientLimits, ConnectionCounters, ListenerOptions, ShutdownStage, TlsListener,
     Worker,
@@ -30,6 +31,7 @@ pub(crate) struct ListenerWorker {
     /// The number of the worker, starting at 0.
     pub index: usize,
     pub engine: Rc<ProxyEngine>,
+    pub http1_service: Option<Rc<dyn Http1Service>>,
     pub streams: Rc<StreamWorker>,
     pub tls: Arc<TlsListener>,
     pub limits: ClientLimits,
@@ -84,6 +86,9 @@ impl ListenerWorker {
 
     fn start(&self, open: &OpenPort, tasks: &mut JoinSet<()>) -> ServedPort {
         let worker = Worker::new(Rc::clone(&self.engine), self.limits.clone(), &self.counters);
+        if let Some(service) = &self.http1_service {
+            worker.http1_service.get_or_init(|| Rc::clone(service));
+        }
         for bound in &open.sockets {
             if let Err(error) = self.listen(&worker, bound, open.options) {
                 tracing::error!(%error, address = %bound.address, "worker cannot use its socket");

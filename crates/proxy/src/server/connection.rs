@@ -83,7 +83,7 @@ pub(crate) async fn serve_opened<H: RequestHandler>(
 }
 
 /// Reads what comes before HTTP.
-pub async fn open<H: RequestHandler>(
+async fn open<H: RequestHandler>(
     worker: &Worker<H>,
     mut tcp: TcpStream,
     peer: SocketAddr,

@@ -5,7 +5,7 @@ pub mod connection;
 pub mod counters;
 pub mod http1;
 pub mod http2;
-pub mod lingering;
+mod lingering;
 pub mod listener;
 pub mod proxy_protocol;
 pub mod tls;

@@ -3,7 +3,7 @@
 //! Timeouts cost a connection only two assignments: it stores its deadline, and one task per worker
 //! checks all connections several times per second and wakes those that timed out.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::cmp::Reverse;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Waker};
@@ -17,6 +17,7 @@ use crate::server::ClientLimits;
 use crate::server::counters::{
     CloseRequests, ConnectionCounters, ConnectionPhase, NONE_IDLE, WorkerStats,
 };
+use crate::server::http1::service::Http1Service;
 
 /// Minimum idle time before a connection is closed to make room for others. New connections need
 /// time for a TLS handshake and their first request.
@@ -46,6 +47,8 @@ pub enum ShutdownStage {
 pub struct Worker<H> {
     pub handler: Rc<H>,
     pub shared: Rc<WorkerState>,
+    /// If this is set, it is offered each request of HTTP/1.
+    pub http1_service: OnceCell<Rc<dyn Http1Service>>,
 }
 
 impl<H: RequestHandler> Worker<H> {
@@ -72,7 +75,11 @@ impl<H: RequestHandler> Worker<H> {
             tick,
             shared.stats.close_requests(),
         ));
-        Rc::new(Self { handler, shared })
+        Rc::new(Self {
+            handler,
+            shared,
+            http1_service: OnceCell::new(),
+        })
     }
 
     /// Shuts the worker down, following `stages`. Returns when all connections are closed.
@@ -402,7 +409,8 @@ impl ConnectionMonitor {
         }
     }
 
-    pub(super) fn wake(&self) {
+    /// Makes the connection's task run.
+    pub fn wake(&self) {
         if let Some(waker) = &*self.waker.borrow() {
             waker.wake_by_ref();
         }

@@ -4,10 +4,12 @@ pub mod frames;
 pub mod io;
 pub mod output;
 pub mod response_head;
+pub mod service;
 pub mod tunnel;
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -17,7 +19,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use socket2::SockRef;
 use tokio::io::AsyncWrite;
 use troop_http::request_head::{self, HeadScan, RequestHead};
-use troop_http::{Body, Framing, HttpError, Method, Request, Version, chunked};
+use troop_http::{Body, Framing, HttpError, Method, Request, Tunnel, Version, chunked};
 use troop_plugin::exchange::{Delivery, ResponseSource};
 use troop_plugin::{Exchange, Phases};
 
@@ -34,7 +36,7 @@ use io::{Http1Io, RequestBody};
 use response_head::{ResponseContext, ResponseFraming};
 
 /// Output buffered for a slow client, in bytes. Above this, no more data is read from the source.
-const HIGH_WATER: usize = 64 * 1024;
+pub const HIGH_WATER: usize = 64 * 1024;
 /// Maximum number of empty lines before a request line (RFC 9112, section 2.2).
 const MAX_EMPTY_LINES: u8 = 4;
 
@@ -118,13 +120,14 @@ impl<H: RequestHandler> Http1Server<'_, H> {
 
     /// Returns true if the connection uses HTTP/2.
     async fn run(&mut self, with_http2: bool) -> bool {
+        let mut may_be_http2 = with_http2;
         loop {
             self.io.borrow().monitor.moved(Direction::Read);
             let mut reading = HeadReader {
                 scan: HeadScan::default(),
                 empty_lines: 0,
                 has_just_deferred: self.io.borrow().is_deferred,
-                http2: with_http2 && self.served == 0,
+                http2: std::mem::take(&mut may_be_http2),
             };
             let goes_on = match poll_fn(|cx| self.poll_request(cx, &mut reading)).await {
                 ReadResult::Request(head, exchange) => self.exchange(head, exchange).await,
@@ -175,30 +178,28 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             version: exchange.request.version,
             head: exchange.request.method == Method::Head,
         };
-        self.take_body(&head, &mut exchange.request);
+        let worker = self.worker;
+        match worker.http1_service.get() {
+            None => self.take_body(&head, &mut exchange.request),
+            Some(service) => {
+                match out_of_line(|| self.delegate(&**service, head, exchange)).await {
+                    ControlFlow::Break(goes_on) => return goes_on,
+                    ControlFlow::Continue(declined) => exchange = declined,
+                }
+            }
+        }
+
         self.worker.handler.begin(&mut exchange, &self.connection);
         let mut end = self.respond(&mut exchange).await;
         let mut keep_alive = false;
         if end == ExchangeEnd::Complete {
-            self.is_turned_away = TurnedAway::marks(&exchange);
-            if self.is_turned_away {
-                // Its response may wait for a batch of writes. If the connection still counted as
-                // busy, a burst of rejected requests would make other services fail too.
-                self.io.borrow().monitor.enter(ConnectionPhase::Waiting);
-                self.may_send_more = false;
-            }
+            self.note_turned_away(&exchange);
             let delivery = self.start_response(&original, &mut exchange);
             keep_alive = delivery.keep_alive;
             end = match (exchange.response.tunnel.take(), delivery.framing) {
                 (Some(tunnel), Framing::None) if exchange.response.status == 101 => {
                     keep_alive = false;
-                    let idle = tunnel::idle_timeout(&exchange);
-                    let websocket = exchange
-                        .response
-                        .headers
-                        .get("upgrade")
-                        .is_some_and(|to| to.eq_ignore_ascii_case(b"websocket"));
-                    out_of_line(|| tunnel::run(&self.io, tunnel, idle, websocket)).await
+                    out_of_line(|| self.relay(&exchange, tunnel)).await
                 }
                 (_, Framing::UntilClose) => {
                     out_of_line(|| self.send_body_until_close(&mut exchange)).await
@@ -206,6 +207,38 @@ impl<H: RequestHandler> Http1Server<'_, H> {
                 (_, framing) => self.send_body(&mut exchange, framing).await,
             };
         }
+        self.finish(exchange, end);
+        let is_read = self.io.borrow().is_read();
+        end == ExchangeEnd::Complete
+            && keep_alive
+            && (is_read || out_of_line(|| self.discard_body()).await)
+    }
+
+    #[inline(always)]
+    fn note_turned_away(&mut self, exchange: &Exchange) {
+        self.is_turned_away = TurnedAway::marks(exchange);
+        if self.is_turned_away {
+            // Its response may wait for a batch of writes. If the connection still counted as
+            // busy, a burst of rejected requests would make other services fail too.
+            self.io.borrow().monitor.enter(ConnectionPhase::Waiting);
+            self.may_send_more = false;
+        }
+    }
+
+    /// Sends the queued response, and then copies data in both directions.
+    fn relay(
+        &self,
+        exchange: &Exchange,
+        tunnel: Box<dyn Tunnel>,
+    ) -> impl Future<Output = ExchangeEnd> {
+        let protocol = exchange.response.headers.get("upgrade");
+        let websocket = protocol.is_some_and(|to| to.eq_ignore_ascii_case(b"websocket"));
+        tunnel::run(&self.io, tunnel, tunnel::idle_timeout(exchange), websocket)
+    }
+
+    /// Runs the log phase, with the sizes that were transferred.
+    #[inline(always)]
+    fn finish(&self, mut exchange: Box<Exchange>, end: ExchangeEnd) {
         {
             let io = self.io.borrow();
             exchange.size.request = io.received;
@@ -213,15 +246,20 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             exchange.size.response = io.sent + deferred as u64;
         }
         self.worker.handler.finish(exchange, end);
-        let is_read = self.io.borrow().is_read();
-        end == ExchangeEnd::Complete
-            && keep_alive
-            && (is_read || out_of_line(|| self.discard_body()).await)
     }
 
-    /// Sets the request's body: in memory if it has arrived completely, or else a stream.
+    /// Whether the client and the limit of requests allow another request.
+    #[inline(always)]
+    fn may_keep_alive(&self) -> bool {
+        self.may_send_more && self.served < self.shared().limits.keepalive_requests
+    }
+
+    /// Consumes the headers and sets the request's body: in memory if it has arrived completely, or
+    /// else a stream.
+    #[inline(always)]
     fn take_body(&mut self, head: &RequestHead, request: &mut Request) {
         let mut io = self.io.borrow_mut();
+        io.input.advance(head.len);
         io.begin(head.framing, head.expects_continue, head.len);
         request.body = match io.whole_body() {
             Some(bytes) => Body::Bytes(bytes),
@@ -263,8 +301,7 @@ impl<H: RequestHandler> Http1Server<'_, H> {
         let shared = self.shared();
         let mut io = self.io.borrow_mut();
         io.start_response();
-        let keep_alive = self.may_send_more
-            && self.served < shared.limits.keepalive_requests
+        let keep_alive = self.may_keep_alive()
             && !self.worker.handler.draining()
             && !shared.draining()
             && io.is_reusable();
@@ -656,7 +693,6 @@ impl HeadReader {
         }
         let mut exchange = handler.empty();
         let head = request_head::parse(&io.input, &limits.head, &mut exchange.request)?;
-        io.input.advance(head.len);
         io.monitor.moved(Direction::Read);
         io.monitor.enter(ConnectionPhase::Writing);
         io.monitor.shared().stats.request();
