@@ -320,7 +320,7 @@ async fn run_http_server() {
         .workers(1)
         .on_connect(on_connect)
         .h1_allow_half_closed(false);
-    let server = server.bind_auto_h2c(std::env::var(ADDRESS).expect("an address"));
+    let server = server.bind(std::env::var(ADDRESS).expect("an address"));
     server.expect("a port").run().await.expect("a server");
 }
 
