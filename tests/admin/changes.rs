@@ -5,12 +5,12 @@ use std::net::Shutdown;
 use serde_json::{Value, json};
 use support::{JSON, Node, Output, moment, wait_for};
 
-fn id(row: &Value) -> &str {
+pub fn id(row: &Value) -> &str {
     row["id"].as_str().expect("an ID")
 }
 
 /// The changes that a node remembers, newest first.
-fn changes(node: &Node, query: &str) -> Vec<Value> {
+pub fn changes(node: &Node, query: &str) -> Vec<Value> {
     let page = node.admin.get(&format!("/changes{query}")).expect(200);
     page["data"].as_array().expect("a list").clone()
 }
@@ -234,7 +234,7 @@ fn a_whole_configuration_only_replaces_the_expected_version() {
     }
 }
 
-fn run(node: &Node, arguments: &[&str]) -> Output {
+pub fn run(node: &Node, arguments: &[&str]) -> Output {
     let done = node.run(arguments);
     assert!(done.success, "{arguments:?}: {}", done.stderr);
     done
@@ -739,66 +739,4 @@ fn a_refused_revert_names_the_author_and_a_dry_run_the_values() {
         .expect(200);
     let refused = node.run(&["revert", id]);
     assert!(refused.stderr.contains("127.0.0.1"), "{}", refused.stderr);
-}
-
-#[test]
-fn a_revert_does_not_skip_what_the_role_hides() {
-    let node = Node::start(&[]);
-    node.admin.add("/consumers", json!({"username": "anna"}));
-    let requests = json!([
-        {"method": "POST", "path": "/services", "body": {"name": "a", "host": "a.test"}},
-        {"method": "POST", "path": "/consumers/anna/key-auth", "body": {"key": "the-key"}},
-    ]);
-    let batch = json!({"requests": requests});
-    node.admin.post("/batch", batch).expect(200);
-    let revert = format!("/changes/{}/revert", id(&changes(&node, "?size=1")[0]));
-    let created = run(&node, &["admin", "create", "ola", "--role", "operator"]);
-    let headers = [("Kong-Admin-Token", created.stdout.trim())];
-    for path in [format!("{revert}?force=1"), revert] {
-        let response = node.admin.send("POST", &path, &headers, "");
-        assert!(!response.text().contains("the-key"));
-        assert_eq!(response.status, 403);
-    }
-}
-
-#[test]
-fn a_revert_reveals_nothing_that_the_role_hides() {
-    let node = Node::start(&[]);
-    let add = |name: &str| {
-        node.admin.add("/consumers", json!({"username": name}));
-        let path = format!("/consumers/{name}/key-auth");
-        node.admin.add(&path, json!({"key": "the-live-key"}));
-        changes(&node, "?size=1")[0].clone()
-    };
-    let hidden = add("old");
-    node.admin.delete("/consumers/old").expect(204);
-    let deletion = changes(&node, "?size=1")[0].clone();
-    add("new");
-    let created = run(&node, &["admin", "create", "ola", "--role", "operator"]);
-    let headers = [("Kong-Admin-Token", created.stdout.trim())];
-    for (change, status) in [(deletion, 403), (hidden, 404)] {
-        let revert = format!("/changes/{}/revert?dry_run=1&force=1", id(&change));
-        let response = node.admin.send("POST", &revert, &headers, "");
-        assert!(!response.text().contains("the-live-key"));
-        assert_eq!(response.status, status);
-    }
-}
-
-#[test]
-fn the_history_hides_the_targets_of_forbidden_upstreams() {
-    let node = Node::start(&[]);
-    node.admin.add("/upstreams", json!({"name": "u"}));
-    let target = json!({"target": "10.0.0.1:80"});
-    node.admin.add("/upstreams/u/targets", target);
-    node.admin.add("/rbac/roles", json!({"name": "r"}));
-    for (endpoint, negative) in [("*", false), ("/upstreams/*", true)] {
-        let permission = json!({"endpoint": endpoint, "actions": "*", "negative": negative});
-        node.admin.add("/rbac/roles/r/endpoints", permission);
-    }
-    let created = run(&node, &["admin", "create", "ola", "--role", "r"]);
-    let headers = [("Kong-Admin-Token", created.stdout.trim())];
-    let list = node
-        .admin
-        .send("GET", "/changes?entity=targets", &headers, "");
-    assert_eq!(list.expect(200)["data"], json!([]));
 }
