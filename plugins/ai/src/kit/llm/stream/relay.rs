@@ -248,7 +248,9 @@ impl StreamProgress {
         self.passed_events += 1;
         let found = scan(event.raw());
         self.meter.generated_bytes += found.text_bytes;
-        if event.raw().trim_ascii_end().ends_with(DONE) {
+        // Looking at the raw end first saves splitting every event into its fields.
+        let ends_with_done = |text: &[u8]| text.trim_ascii_end().ends_with(DONE);
+        if ends_with_done(event.raw()) && event.data().is_some_and(|data| ends_with_done(&data)) {
             self.state = StreamState::Ended;
         }
         if !found.is_notable && self.text.is_none() {

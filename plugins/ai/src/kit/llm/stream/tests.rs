@@ -96,6 +96,7 @@ fn usage_that_the_client_did_not_ask_for_is_left_out() {
 }
 
 const CHAT: &str = concat!(
+    "data: {\"choices\":[{\"delta\":{\"role\":\"assistant\"}}]}\n\n",
     "data: {\"choices\":[{\"delta\":{\"content\":\"\\\"error\\\":{\"}}],\"usage\":null}\r\n\r\n",
     ": comment\n\n",
     "data: {\"choices\":[{\"delta\":{},\"finish_reason\":\"stop\"}]}\n\n",
@@ -153,7 +154,8 @@ fn the_reason_is_held_back_until_the_usage_has_arrived() {
 
 #[test]
 fn events_with_text_are_neither_parsed_nor_copied() {
-    let event = &CHAT.as_bytes()[..CHAT.find(": comment").expect("a comment")];
+    let start = CHAT.find("\n\n").expect("the end of the first event") + 2;
+    let event = &CHAT.as_bytes()[start..CHAT.find(": comment").expect("a comment")];
     let found = scan::scan(&event[event.iter().position(|byte| *byte == b'{').expect("JSON")..]);
     assert_eq!((found.is_notable, found.text_bytes), (false, 11));
     let sent = relay_between(ApiFormat::Chat, ApiFormat::Chat).push(Bytes::from_static(event));
@@ -361,7 +363,8 @@ fn a_repaired_stream_needs_no_other_repair() {
         let Some(once) = repaired(&damaged, 9) else {
             continue;
         };
-        let twice = repaired(&once, 1000).expect("an end");
+        let twice = repaired(&once, 1000);
+        let twice = twice.unwrap_or_else(|| panic!("{}", String::from_utf8_lossy(&once)));
         assert_eq!(
             String::from_utf8_lossy(&twice),
             String::from_utf8_lossy(&once)
