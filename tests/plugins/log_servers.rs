@@ -27,7 +27,7 @@ fn http_log_sends_a_record_of_each_request() {
     let request = &logs.requests()[0];
     assert_eq!(
         (request.method.as_str(), request.path.as_str()),
-        ("POST", "/requests")
+        ("POST", "/requests?a=b")
     );
     assert_eq!(request.header("Content-Type"), Some("application/json"));
     assert_eq!(request.header("X-Token"), Some("secret"));

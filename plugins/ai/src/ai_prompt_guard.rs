@@ -66,10 +66,9 @@ use troop_plugin::properties::PluginProperties;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply};
 use uuid::Uuid;
 
-use crate::ai_prompt_template::template_name;
-use crate::kit::llm;
 use crate::kit::llm::endpoint::ModelLookup;
 use crate::kit::llm::enterprise::{EMBEDDINGS_CATEGORY, GENAI_CATEGORY};
+use crate::kit::llm::{self, template_name};
 
 /// Maximum size of a compiled pattern, in bytes.
 const MAX_PATTERN_SIZE: usize = 1 << 20;

@@ -61,11 +61,6 @@ use crate::kit::llm::endpoint::ModelLookup;
 static VARIABLE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{([A-Za-z0-9_]+)\}\}").expect("a valid pattern"));
 
-/// The name in `{template://name}`. `None` for other prompts.
-pub(crate) fn template_name(prompt: &str) -> Option<&str> {
-    prompt.strip_prefix("{template://")?.strip_suffix('}')
-}
-
 pub struct AiPromptTemplate(Config);
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -150,7 +145,7 @@ impl AiPromptTemplate {
                 return Err(error.to_owned());
             }
         };
-        let Some(name) = reference.and_then(template_name) else {
+        let Some(name) = reference.and_then(llm::template_name) else {
             return match self.0.allow_untemplated_requests {
                 true => Ok(None),
                 false => Err("this LLM route only supports templated requests".to_owned()),

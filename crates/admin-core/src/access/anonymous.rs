@@ -106,8 +106,8 @@ fn distance(request: &HttpRequest) -> Distance {
     }
 }
 
-/// The addresses in `X-Forwarded-For`, `X-Real-IP` and the `for` parameters of `Forwarded`. A client
-/// that the proxy has hidden, as with `for=unknown`, is `None`.
+/// The addresses in `X-Forwarded-For`, `X-Real-IP` and the `for` parameters of `Forwarded`. A
+/// client that the proxy has hidden, as with `for=unknown`, is `None`.
 fn forwarded_addresses(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
     let items = move |name: &'static str| {
         let values = headers.get_all(name).map(|value| value.as_bytes());

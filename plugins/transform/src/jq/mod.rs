@@ -28,9 +28,9 @@
 //! JSON whatever its type is. So a request with JSON of another type, such as `text/plain`, is
 //! rejected if the program would change it.
 //!
-//! Services in Go and .NET read `Admin` as `admin`. So `del(.admin)` rejects a request with `Admin`,
-//! which it would have removed in the other spelling. If these are different fields, name both in
-//! the program, as in `del(.admin, (.Admin | empty))`.
+//! Services in Go and .NET read `Admin` as `admin`. So `del(.admin)` rejects a request with
+//! `Admin`, which it would have removed in the other spelling. If these are different fields, name
+//! both in the program, as in `del(.admin, (.Admin | empty))`.
 //!
 //! Forms are proxied unchanged. If your service also accepts its fields in a form, add
 //! `request-validator` with a `body_schema`: it only lets `allowed_content_types` pass.

@@ -102,8 +102,8 @@ impl JqProgram {
         limits::run(|| options.write_all(self.results(parse(body)?)))?
     }
 
-    /// Like [`Self::run`], but fails if a service that ignores the case of names would get something
-    /// else than if the client had spelled them like the program.
+    /// Like [`Self::run`], but fails if a service that ignores the case of names would get
+    /// something else than if the client had spelled them like the program.
     pub fn run_for_request(
         &self,
         body: &[u8],

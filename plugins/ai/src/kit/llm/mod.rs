@@ -107,6 +107,11 @@ pub(crate) async fn read_bytes(x: &mut Exchange, max_size: u64) -> Result<Bytes,
         })
 }
 
+/// The name in `{template://name}`. `None` for other prompts.
+pub(crate) fn template_name(prompt: &str) -> Option<&str> {
+    prompt.strip_prefix("{template://")?.strip_suffix('}')
+}
+
 /// Whether some upstreams would use another prompt, model or limit than the gateway sees.
 fn is_ambiguous(request: &Map<String, Value>) -> bool {
     let prompts = [
