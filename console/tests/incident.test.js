@@ -333,7 +333,9 @@ test("nodes with the same name are told apart, and each has its address and vers
   const page = await open(browser, nodes[0], "/cluster");
   await page.getByText(`Connected to ${own}`).waitFor();
   for (const name of [own, other]) {
-    await page.locator(".members tr", { hasText: name }).getByText("127.0.0.1:").waitFor();
+    // An error from the time before the other node was up can contain the address too.
+    const row = page.locator(".members tr", { hasText: name });
+    await row.getByText(/^127\.0\.0\.1:\d+$/).waitFor();
   }
 
   // A program that was built outside a Git checkout has no commit.

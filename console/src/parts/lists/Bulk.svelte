@@ -137,7 +137,11 @@
     }
   }
 
-  const gist = () => gistOf(effects, [total, ...requests, ...affected.map(({ id }) => id)]);
+  /** Each dry run gives the entities that it creates other IDs. */
+  function gist(): string {
+    const ids = affected.filter(({ before }) => before).map(({ id }) => id);
+    return gistOf(effects, [total, ...requests, ...ids]);
+  }
 
   function showProblem(failure: unknown) {
     const { message, body } = rejection(failure);
