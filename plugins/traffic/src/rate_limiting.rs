@@ -460,7 +460,7 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
                 window: period.seconds(),
                 limit,
                 used: used.map(|used| used as f64),
-                reset: (now.end(period).0 - now.0).div_ceil(1000),
+                reset: now.reset(period),
             });
         }
         quotas

@@ -123,10 +123,9 @@ impl Moment {
         Self(self.start(period).0 + days * Period::Day.seconds() * 1000).start(period)
     }
 
-    /// Seconds until the window ends, based on its nominal length; at least 1.
+    /// Seconds until the window ends, rounded up.
     pub fn reset(self, period: Period) -> u64 {
-        let elapsed = (self.0 - self.start(period).0) / 1000;
-        period.seconds().saturating_sub(elapsed).max(1)
+        (self.end(period).0 - self.0).div_ceil(1000)
     }
 
     fn date(self) -> time::Date {
@@ -589,7 +588,7 @@ mod tests {
         );
         assert_eq!(
             Period::ALL.map(|period| LEAP_DAY.reset(period)),
-            [1, 2, 2, 2, 2_592_000 - 2_505_598, 31_536_000 - 5_183_998]
+            [1, 2, 2, 2, 2, 366 * 86_400 - 5_183_998]
         );
         let next = Moment(LEAP_DAY.0 + 1500);
         for period in Period::ALL {
@@ -609,8 +608,11 @@ mod tests {
             ends[3..],
             [1_709_251_200_000, 1_709_251_200_000, 1_735_689_600_000]
         );
-        // The nominal length of a month is shorter than most: never less than a second is left.
-        assert_eq!(Moment(1_706_745_600_000 - 1).reset(Period::Month), 1);
+
+        // January has 31 days.
+        let february = 1_706_745_600_000;
+        assert_eq!(Moment(february - 17_000).reset(Period::Month), 17);
+        assert_eq!(Moment(february - 1).reset(Period::Month), 1);
     }
 
     #[test]

@@ -349,7 +349,7 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
                     window: window.period.seconds(),
                     limit: window.limit,
                     used: used.map(|used| used as f64),
-                    reset: window.seconds_left(now),
+                    reset: now.reset(window.period),
                 });
             }
         }
@@ -386,7 +386,7 @@ impl ResponseRateLimiting {
         for (limit, counted) in self.limits.iter().zip(&usage.counted) {
             for window in &limit.windows {
                 if is_needed(limit) && window.remaining(counted) <= 0.0 {
-                    seconds = seconds.max(window.seconds_left(usage.now));
+                    seconds = seconds.max(usage.now.reset(window.period));
                 }
             }
         }
@@ -637,10 +637,6 @@ impl NamedLimit {
 }
 
 impl NamedLimitWindow {
-    fn seconds_left(&self, now: Moment) -> u64 {
-        (now.end(self.period).0 - now.0).div_ceil(1000)
-    }
-
     fn remaining(&self, counted: &Periods<i64>) -> f64 {
         self.limit - counted[self.period as usize] as f64
     }
