@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use support::redis::RedisServer;
-use support::{Node, Response, Upstream, avoid_end_of_minute, wait_for};
+use support::{Node, Response, Upstream, avoid_end_of_minute, free_ports, wait_for};
 
 /// Adds a limit for all requests. Returns the ID of the plugin. Limits are per year, so that no
 /// window ends during a test.
@@ -91,8 +91,9 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
     assert_eq!(limit(&node.proxy.get("/")), (200, Some("999")));
 
     server.kill();
-    for _ in 0..20 {
-        assert_eq!(limit(&node.proxy.get("/")), (200, None));
+    for left in (980..1000).rev() {
+        let left = left.to_string();
+        assert_eq!(limit(&node.proxy.get("/")), (200, Some(&*left)));
     }
     change(&node, &plugin, json!({"fault_tolerant": false}));
     for _ in 0..20 {
@@ -113,15 +114,15 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
     // If the server hangs, only the timeout can lead to a response.
     change(&node, &plugin, json!({"redis": {"timeout": 300}}));
     wait_for("the node has connected with the new timeout", || {
-        node.proxy.get("/").header("RateLimit-Remaining").is_some()
+        node.proxy.get("/").status == 200
     });
     server.signal(Signal::SIGSTOP);
     for tolerant in [false, true] {
         change(&node, &plugin, json!({"fault_tolerant": tolerant}));
-        for _ in 0..5 {
+        for left in ["979", "978", "977", "976", "975"] {
             let response = node.proxy.get("/");
             match tolerant {
-                true => assert_eq!(limit(&response), (200, None)),
+                true => assert_eq!(limit(&response), (200, Some(left))),
                 false => assert_fails(&response),
             }
         }
@@ -130,16 +131,16 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
         node.log().contains(" 300 ms")
     });
     server.signal(Signal::SIGCONT);
-    wait_for("the limit applies again", || {
-        node.proxy.get("/").header("RateLimit-Remaining").is_some()
-    });
+    change(&node, &plugin, json!({"fault_tolerant": false}));
+    wait_for("Redis counts again", || node.proxy.get("/").status == 200);
 
+    let redis = json!({"password": "a-wrong-secret", "timeout": long_timeout});
     change(
         &node,
         &plugin,
-        json!({"redis": {"password": "a-wrong-secret", "timeout": long_timeout}}),
+        json!({"redis": redis, "fault_tolerant": true}),
     );
-    assert_eq!(limit(&node.proxy.get("/")), (200, None));
+    assert_eq!(limit(&node.proxy.get("/")), (200, Some("974")));
     change(&node, &plugin, json!({"fault_tolerant": false}));
     assert_fails(&node.proxy.get("/"));
     change(
@@ -164,6 +165,32 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
     .sum::<usize>();
     assert!((1..10).contains(&failures), "one line for many requests");
     assert!(!log.contains("secret"), "{log}");
+}
+
+#[test]
+fn every_limit_holds_on_a_node_that_cannot_reach_redis() {
+    let [closed] = free_ports();
+    let redis = json!({"host": "127.0.0.1", "port": closed.port()});
+    let upstream = Upstream::start("hello");
+    let plain = json!({"policy": "redis", "redis": redis, "year": 3});
+    let by_cost = json!({"policy": "redis", "redis": redis, "header_name": "x-cost",
+        "limits": {"calls": {"year": 3}}});
+    let advanced = json!({"strategy": "redis", "redis": redis, "sync_rate": 0, "limit": [3],
+        "window_size": [31_536_000]});
+
+    for (name, config) in [
+        ("rate-limiting", plain),
+        ("response-ratelimiting", by_cost),
+        ("rate-limiting-advanced", advanced),
+    ] {
+        let node = Node::with_route_to(&upstream, &[]);
+        let cost = "kong.response.set_header('x-cost', 'calls=1')";
+        node.add_plugin("pre-function", json!({"header_filter": [cost]}));
+        node.add_plugin(name, config);
+
+        let statuses = [(); 5].map(|()| node.proxy.get("/").status);
+        assert_eq!(statuses, [200, 200, 200, 429, 429], "{name}");
+    }
 }
 
 #[test]

@@ -161,7 +161,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.instance }} cannot reach Redis"
-            description: Rate limits with policy redis are not enforced, or requests fail, depending on fault_tolerant.
+            description: Each node counts rate limits with policy redis by itself, or requests fail, depending on fault_tolerant.
 
     - name: troop-ingress
       rules:

@@ -66,10 +66,11 @@
 //! other nodes let through. A client's first request in a window still waits for Redis. Its first
 //! request after a pause waits too, but for at most 100 ms.
 //!
-//! With `redis`, if Redis rejects the password or doesn't respond within `redis.timeout`, requests
-//! pass without a limit. With `sync_rate`, each node instead continues from the last counts that it
-//! knows. Only the first requests of an outage wait for the timeout. Once the node has found that
-//! Redis is silent, it reconnects in the background, and requests don't wait for that.
+//! With `redis`, if Redis rejects the password or doesn't respond within `redis.timeout`, each node
+//! counts by itself, starting at zero, and Redis never gets these counts. With `sync_rate`, it
+//! continues from the last counts that it knows. Only the first requests of an outage wait for the
+//! timeout. Once the node has found that Redis is silent, it reconnects in the background, and
+//! requests don't wait for that.
 //!
 //! With `cluster`, if the node that owns the counter doesn't respond within 500 ms, each node
 //! counts by itself and allows its proportion of the limit. A follower without a member allows its
@@ -86,6 +87,7 @@
 //! | `error_code` | The limit is reached |
 //! | 500 | The counters are unavailable and `fault_tolerant` is `false` |
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use schema::check::at;
@@ -106,7 +108,7 @@ use troop_plugin::quotas::{CountedConsumer, QuotaUse, QuotaUses};
 use troop_plugin::{
     Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Services,
 };
-use troop_runtime::services::counters::{Moment, Period, Periods, TakeResult};
+use troop_runtime::services::counters::{Counters, Moment, Period, Periods, TakeResult};
 use troop_runtime::services::redis::{self, RedisConfig};
 use troop_runtime::services::redis_counters::{FirstRequest, RedisCounter, count, read, taken};
 
@@ -138,6 +140,8 @@ pub struct RateLimiting {
     state: RequestState<Usage>,
     scope: CounterScope,
     store: CounterStore,
+    /// Used while Redis fails.
+    local: Arc<Counters>,
     /// See [`reasons::scope_of`].
     scope_name: String,
 }
@@ -177,8 +181,8 @@ pub struct Config {
     #[field(title = "Counter storage", default = "local", len_min(0),
         one_of(&["local", "cluster", "redis"]))]
     policy: Option<String>,
-    /// What happens when counters are unavailable. If true, requests pass while Redis fails, and a
-    /// node of a cluster allows its share of the limit. If false, they get 500.
+    /// What happens when counters are unavailable. If true, each node counts by itself. If false,
+    /// requests get 500.
     #[field(title = "Fault tolerance", default = true)]
     fault_tolerant: bool,
     redis: RedisConfig,
@@ -256,6 +260,7 @@ impl Plugin for RateLimiting {
             state: RequestState::new(env.id),
             scope: CounterScope::of(Self::NAME, env),
             store,
+            local: Arc::clone(&env.services.counters),
             scope_name: reasons::scope_of(env),
         })
     }
@@ -268,7 +273,10 @@ impl Plugin for RateLimiting {
         let now = Moment::from(x.timing.started_at);
         let taken = match self.take(&self.identifier(x), now).await {
             Ok(taken) => taken,
-            Err(_) if self.config.fault_tolerant => return Ok(()),
+            Err(_) if self.config.fault_tolerant => {
+                let key = self.scope.key(&self.identifier(x), "");
+                self.local.take(key, &self.limits, now)
+            }
             Err(_) => return Err(Reply::unexpected("the counters are unavailable")),
         };
         let usage = Usage::new(&self.limits, taken, now);
@@ -574,8 +582,7 @@ fn check_config(row: &Map<String, Value>) -> Result<(), Violations> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::time::{Duration, SystemTime};
+    use std::time::SystemTime;
 
     use serde_json::json;
     use troop_http::Headers;

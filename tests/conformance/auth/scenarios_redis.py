@@ -88,6 +88,7 @@ def limit_by(g):
 def redis_down(g):
     ready(g)
     plugin = g.plugin("rate-limiting", "/services/svc", minute=2, policy="redis", redis=redis_config(port=DEAD, timeout=500), fault_tolerant=True).json
+    young(5)
     g.keep("tolerated", [limits(g.proxy("GET", "/")) for _ in range(3)])
     g.admin("PATCH", f"/plugins/{plugin['id']}", {"config": {"fault_tolerant": False}})
     g.keep("not tolerated", limits(g.proxy("GET", "/")))

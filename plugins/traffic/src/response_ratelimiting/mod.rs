@@ -40,9 +40,9 @@
 //!
 //! Outside a cluster, `cluster` works as in [rate-limiting](rate-limiting.md).
 //!
-//! If Redis rejects the password or doesn't respond within `redis.timeout`, requests pass without a
-//! limit. If the cluster doesn't respond within 500 ms, the node counts by itself and allows its
-//! proportion of the limit. Set `fault_tolerant` to `false` to return 500 instead.
+//! If Redis rejects the password or doesn't respond within `redis.timeout`, each node counts by
+//! itself, starting at zero. If the cluster doesn't respond within 500 ms, it also does, and allows
+//! its proportion of the limit. Set `fault_tolerant` to `false` to return 500 instead.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group. Two instances share counters if their
@@ -93,6 +93,8 @@ pub struct ResponseRateLimiting {
     state: RequestState<InitialCounts>,
     scope: CounterScope,
     store: CounterStore,
+    /// Used while Redis fails.
+    local: Arc<Counters>,
 }
 
 /// A named limit and its headers.
@@ -121,8 +123,8 @@ pub struct Config {
     /// Where counters are kept.
     #[field(default = "local", one_of(&["local", "cluster", "redis"]))]
     policy: Option<String>,
-    /// What happens when counters are unavailable. If true, requests pass while Redis fails, and a
-    /// node of a cluster allows its share of the limit. If false, they get 500.
+    /// What happens when counters are unavailable. If true, each node counts by itself. If false,
+    /// requests get 500.
     #[field(default = true)]
     fault_tolerant: bool,
     redis: RedisConfig,
@@ -209,6 +211,7 @@ impl Plugin for ResponseRateLimiting {
             state: RequestState::new(env.id),
             scope: CounterScope::of("response-ratelimiting", env),
             store,
+            local: Arc::clone(&env.services.counters),
         })
     }
 
@@ -216,7 +219,9 @@ impl Plugin for ResponseRateLimiting {
         let now = Moment::from(x.timing.started_at);
         let usage = match self.usage(&self.identifier(x), now).await {
             Ok(usage) => usage,
-            Err(_) if self.config.fault_tolerant => return Ok(()),
+            Err(_) if self.config.fault_tolerant => {
+                self.local(&self.local, &self.identifier(x), now, 1)
+            }
             Err(_) => return Err(Reply::unexpected("the counters are unavailable")),
         };
         for (limit, counted) in self.limits.iter().zip(&usage.counted) {
