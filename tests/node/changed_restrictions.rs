@@ -67,6 +67,11 @@ fn only_the_plugins_that_may_need_a_step_are_named() {
             "aws_secret": "secret", "host": "127.0.0.1", "port": 1});
         with_options("aws-lambda", config, more)
     };
+    let budget = |unit: &str| {
+        let limit = json!({"limit": 5, "window_size": 60, "tokens_count_strategy": unit});
+        let config = json!({"policies": [{"limits": [limit]}]});
+        plugin("ai-rate-limiting-advanced", config)
+    };
     let (denies, allows) = (json!({"deny": ["eve"]}), json!({"allow": ["bob"]}));
 
     for (name, affected, unaffected) in [
@@ -91,6 +96,7 @@ fn only_the_plugins_that_may_need_a_step_are_named() {
             json!([guard, redirected(200)[1]]),
             json!([guard, {"name": "request-transformer"}]),
         ),
+        ("unpriced-models", budget("cost"), budget("total_tokens")),
         (
             "failed-functions",
             lambda(json!({})),

@@ -47,7 +47,7 @@ impl Linter<'_> {
             "unpriced-model",
             [
                 "has a cost limit and a model without prices",
-                "its tokens cost nothing",
+                "requests to that model are rejected",
                 "set input_cost and output_cost in model.options",
             ],
         );

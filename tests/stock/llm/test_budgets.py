@@ -171,9 +171,18 @@ def test_lint_finds_budgets_that_do_not_hold(gateway: Gateway, provider: Provide
             assert (problem in result.stdout + result.stderr) != bool(options), result
 
 
+@pytest.mark.parametrize("prices", [{}, {"input_cost": 1}, {"output_cost": 1}])
+def test_only_a_budget_of_cost_needs_prices(new_route: NewRoute, provider: Provider, prices: dict) -> None:
+    for counted, status in [("total_tokens", 200), ("cost", 500)]:
+        route = new_route(budgeted(provider.target(**prices), 1000, counted))
+        response = route.post({"messages": HELLO}, **new_consumer(route.gateway))
+        assert response.status == status
+    assert "input_cost and output_cost" in response.json()["error"]["message"]
+
+
 def test_an_overspent_budget_allows_what_costs_nothing(new_route: NewRoute, new_provider: NewProvider) -> None:
     priced, free = new_provider("anthropic"), new_provider("openai")
-    targets = [priced.target(input_cost=1, output_cost=1), free.target(name="free")]
+    targets = [priced.target(input_cost=1, output_cost=1), free.target(name="free", input_cost=0, output_cost=0)]
     for target in targets:
         target["model"]["model_alias"] = target["model"]["name"]
     plugins = budgeted({}, 1, "cost") | {"ai-proxy-advanced": {"targets": targets}}
@@ -181,7 +190,6 @@ def test_an_overspent_budget_allows_what_costs_nothing(new_route: NewRoute, new_
     route = new_route(plugins)
     consumer, priced.answer.completion_tokens = new_consumer(route.gateway), 2_000_000
     assert [route.post({"messages": HELLO, "model": name}, **consumer).status for name in ["m", "m", "free"]] == [200, 429, 200]
-    wait_for("the log warns", lambda: "doesn't limit a model without prices" in route.gateway.log())
 
     priced.fixed = {"input_tokens": 7}
     assert route.anthropic.messages.count_tokens(model="m", messages=HELLO, extra_headers=consumer).input_tokens == 7

@@ -150,7 +150,8 @@ class Site:
         self.load(consumers, routes, [])
 
     def model(self) -> Config:
-        model = {"provider": "openai", "name": "small", "options": {"upstream_url": self.server.url, "max_tokens": 10}}
+        options = {"upstream_url": self.server.url, "max_tokens": 10, "input_cost": 0, "output_cost": 0}
+        model = {"provider": "openai", "name": "small", "options": options}
         return {"name": "ai-proxy", "config": {"route_type": "llm/v1/chat", "auth": {}, "model": model}}
 
     def load(self, consumers: list, routes: list, of_service: list) -> None:

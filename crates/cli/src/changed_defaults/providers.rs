@@ -1,6 +1,7 @@
 //! Changed defaults about LLMs, functions and circuit breakers.
 
 use troop_model::PluginRow;
+use troop_plugin::registry::properties;
 
 use super::ChangedDefault;
 use super::restrictions::early_rejections;
@@ -13,6 +14,17 @@ pub(super) const DEFAULTS: &[ChangedDefault] = &[
         step: "If prompts only pass once they are transformed, change the patterns so that the \
             client's prompts pass too.",
         affected: |gateway| early_rejections(gateway, "ai-prompt-guard"),
+    },
+    ChangedDefault {
+        name: "unpriced-models",
+        behavior: "Under a budget of cost, requests to a model without prices get 500.",
+        step: "Set input_cost and output_cost, even to 0, for each model that `troop config lint` \
+            reports as unpriced-model.",
+        affected: |gateway| {
+            gateway.plugins_where(&["ai-rate-limiting-advanced"], |plugin| {
+                properties(&plugin.name).limits_cost(&plugin.config)
+            })
+        },
     },
     ChangedDefault {
         name: "failed-functions",

@@ -51,8 +51,8 @@
 //! stored, nor the real size of files, so such a request can count for less than it costs. Log
 //! records have the estimate at the time when the client left.
 //!
-//! A model without prices is free, so a budget of cost never rejects it. `troop config lint` and
-//! the log warn about such a model, unless you set its prices to 0. Requests to
+//! Under a budget of cost, a model without prices isn't called, and `troop config lint` names it.
+//! If a model is free, set its prices to 0: such a budget then never rejects it. Requests to
 //! `/messages/count_tokens` and `/responses/input_tokens` run no model, so no budget rejects them,
 //! except with `route_type: preserve`.
 //!
@@ -116,6 +116,7 @@
 //! |---|---|
 //! | 400 | The request starts a batch, or has `background: true`, and that isn't allowed |
 //! | 429 | A budget has too little left. `Retry-After` says when to try again. |
+//! | 500 | A budget of cost applies, and the model lacks `input_cost` or `output_cost` |
 //!
 //! If that is more than a minute away, the message says so too, and `X-Should-Retry: false` makes
 //! the SDKs of OpenAI and Anthropic fail at once. The Vercel AI SDK ignores that header and tries
@@ -129,7 +130,7 @@ mod terms;
 mod tests;
 
 use std::rc::Rc;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use rand::RngExt;
 use schema::{Check, Object, RecordType, Value, Violations};
@@ -281,7 +282,6 @@ impl BudgetRules {
                     label: label(&policy, limit),
                     window_seconds: limit.window_size,
                     peaks: PeakReporter::new(env),
-                    unpriced_warning: Once::new(),
                 });
             }
             counted.push((policy, limits));

@@ -95,8 +95,10 @@ fn coverage(
     may_be_anyone: bool,
 ) -> Coverage {
     let model = &target["model"];
-    let mut prices = PRICES.iter().map(|name| model["options"][*name].as_f64());
-    if limit.strategy() == "cost" && !prices.any(|price| price.is_some_and(|price| price > 0.0)) {
+    // Requests to a model without prices are rejected, so only a free one escapes the budget.
+    let prices = PRICES.map(|name| model["options"][name].as_f64());
+    let is_free = prices[0].is_some() && prices.iter().flatten().all(|price| *price <= 0.0);
+    if limit.strategy() == "cost" && is_free {
         return Coverage::Never;
     }
 

@@ -2,7 +2,6 @@
 //! plugin that calls a model knows the model and the tokens.
 
 use std::rc::Rc;
-use std::sync::Once;
 use std::time::SystemTime;
 
 use schema::{Field, FieldType};
@@ -15,8 +14,12 @@ use troop_runtime::services::counters::Moment;
 use uuid::Uuid;
 
 use super::model::LlmModel;
+use super::rejection;
 use super::target::ProviderRequest;
 use super::tokens::{Tokens, UsageUnit};
+
+const UNPRICED_MODEL: &str =
+    "a budget of cost needs the model's prices; set its input_cost and output_cost, even to 0";
 
 /// A limit of tokens or cost.
 pub struct TokenLimit {
@@ -28,8 +31,6 @@ pub struct TokenLimit {
     pub label: String,
     pub window_seconds: u64,
     pub peaks: PeakReporter,
-    /// For the first call of a model without prices.
-    pub unpriced_warning: Once,
 }
 
 /// What a call has reserved in one budget.
@@ -185,18 +186,11 @@ impl ReservedTokens {
         let (now, mut headers) = (Moment::from(SystemTime::now()), Headers::new());
         let (provider, cost) = (model.provider, model.cost_of(request.estimate));
         for (limit, counter) in client.limits(provider, &request.model) {
-            if limit.unit == UsageUnit::Cost && !model.has_prices() {
-                if model.options.input_cost.is_none() {
-                    limit.unpriced_warning.call_once(|| {
-                        tracing::warn!(
-                            provider,
-                            model = format!("{:.256}", request.model),
-                            "a budget of cost doesn't limit a model without prices; set its \
-                             input_cost and output_cost"
-                        );
-                    });
-                }
-                // Even a budget that is overspent has room for what costs nothing.
+            if limit.unit == UsageUnit::Cost && model.lacks_prices() {
+                return Err(rejection(500, UNPRICED_MODEL));
+            }
+            // Even a budget that is overspent has room for what costs nothing.
+            if limit.unit == UsageUnit::Cost && model.is_free() {
                 continue;
             }
 

@@ -148,8 +148,14 @@ impl LlmModel {
         })
     }
 
-    /// Whether any kind of token costs something.
-    pub(super) fn has_prices(&self) -> bool {
+    /// Whether a price is missing without which the cost of a request is unknown.
+    pub(super) fn lacks_prices(&self) -> bool {
+        let options = &self.options;
+        options.input_cost.is_none() || self.task.is_some() && options.output_cost.is_none()
+    }
+
+    /// Whether no kind of token costs anything.
+    pub(super) fn is_free(&self) -> bool {
         let options = &self.options;
         let prices = [
             options.input_cost,
@@ -157,7 +163,7 @@ impl LlmModel {
             options.cache_read_cost,
             options.cache_write_cost,
         ];
-        prices.into_iter().flatten().any(|price| price > 0.0)
+        prices.into_iter().flatten().all(|price| price <= 0.0)
     }
 
     pub(super) fn cost_of(&self, tokens: Tokens) -> f64 {
