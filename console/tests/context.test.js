@@ -48,22 +48,18 @@ test("no bar covers the focus", async () => {
   }
 });
 
-test("the warning about preflight requests follows the form's scope", async () => {
-  const page = await open(browser, node, "/services");
-  await page.getByRole("checkbox", { name: /get-b/ }).check();
-  await page.getByText(/^Add (a )?plugin/).click();
-  await page.locator("a[href*='plugins/cors']").first().click();
-  await page.getByText("the methods of get-b.").waitFor();
-  for (const path of ["/services/a/plugins", "/plugins"]) {
-    const { id } = await node.add(path, { name: "cors" });
-    const form = await open(browser, node, "/services/a");
-    await form.getByRole("link", { name: "Add route" }).click();
-    await form.getByText("POST", { exact: true }).click();
-    await form.getByText("Add OPTIONS to the methods.").waitFor();
-    await node.send("DELETE", `/plugins/${id}`);
-    await close(form);
-  }
+test("a route with cors isn't told to add OPTIONS, as it gets preflights without", async () => {
+  const route = await node.add("/services/a/routes", { paths: ["/post"], methods: ["POST"] });
+  await node.add(`/routes/${route.id}/plugins`, { name: "cors" });
+  const headers = { Origin: "http://app.test", "Access-Control-Request-Method": "POST" };
+  assert.equal((await fetch(`${node.proxy}/post`, { method: "OPTIONS", headers })).status, 200);
+
+  const page = await open(browser, node, `/routes/${route.id}/edit`);
+  await page.getByText("POST", { exact: true }).waitFor();
+  await settle(page);
+  assert.equal(await page.getByText("Add OPTIONS").count(), 0);
   await close(page);
+  await node.send("DELETE", `/routes/${route.id}`);
 });
 
 test("search ranks plugins by their names", async () => {

@@ -102,17 +102,9 @@ test("a renewal warns of a missing chain, and takes its files in any order", asy
 
 test("forms warn of values that don't fit together", async () => {
   await node.add("/services", { name: "mixed", host: "a.test", protocol: "https" });
-  await node.add("/services/mixed/routes", { name: "reads", methods: ["GET"] });
-  const cors = await node.add("/routes/reads/plugins", { name: "cors" });
-  for (const [path, ...texts] of [
-    ["/services/mixed/edit", "https usually needs 443"],
-    ["/routes/reads/edit", "Add OPTIONS to the methods."],
-    [`/plugins/${cors.id}`, "Add OPTIONS to the methods of reads."],
-  ]) {
-    const page = await open(browser, node, path);
-    for (const text of texts) await page.getByText(text).waitFor();
-    await close(page);
-  }
+  const page = await open(browser, node, "/services/mixed/edit");
+  await page.getByText("https usually needs 443").waitFor();
+  await close(page);
 });
 
 test("the page and form of an upstream say what its health checks lack", async () => {

@@ -677,9 +677,7 @@ test("forms warn of empty groups, wide ranges and a swapped certificate", async 
     await page.getByRole("button", { name: "JSON" }).click();
     await page.getByLabel(/as JSON$/).fill(JSON.stringify(value));
     await page.getByText(warning).waitFor();
-    // other tests leave routes without OPTIONS, which cors warns of too
-    const warnings = page.locator(".pinned .note.warn", { hasNotText: "Add OPTIONS" });
-    assert.equal(await warnings.count(), 1);
+    assert.equal(await page.locator(".pinned .note.warn").count(), 1);
   }
   await page.goto(`${node.console}/create/services`);
   await page.getByRole("textbox", { name: "Host" }).fill("localhost:8080");

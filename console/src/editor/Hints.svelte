@@ -43,7 +43,7 @@
 </script>
 
 {#if draft.knowsScope}
-  <Mistakes {schema} plugin={draft.plugin} targets={draft.targets} row={draft.whole} />
+  <Mistakes {schema} plugin={draft.plugin} row={draft.whole} />
 {/if}
 {#if !draft.textError}
   {#each warnings.filter(applies) as warning}

@@ -28,7 +28,7 @@
   import Icon from "../parts/common/Icon.svelte";
   import { isOwnProxy, mistakesOf } from "../parts/forms/mistakes";
   import Status from "../parts/common/Status.svelte";
-  import { isTwin, rivalText, routeFor } from "../parts/forms/takenPath";
+  import { pathWarnings, rivalOf } from "../parts/forms/takenPath";
   import TextInput from "../parts/forms/TextInput.svelte";
   import Top from "../parts/common/Top.svelte";
   import { pending } from "../pending.svelte";
@@ -96,12 +96,10 @@
   let limitText = $state("");
   let period = $state("minute");
   let ownClient = $state("");
-  /** The route that gets the requests now; `isFree` if the gateway says that there is none. */
-  let taken = $state.raw<Route | null>(null);
-  let isFree = $state(false);
-  let overlapping = $state.raw<Route | null>(null);
+  /** Warnings about other routes that get the same requests. This is null until it is known. */
+  let competition: string[] | null = $state.raw(null);
   /** The route that still gets them after the new one was created. */
-  let rival = $state.raw<Route | null>(null);
+  let rival = $state.raw<Route>();
   /** Why the gateway would respond to the test request itself; null if that isn't known. */
   let refusal: string | null = $state(null);
   let problem: Failure | null = $state(null);
@@ -345,37 +343,20 @@
 
   const match = $derived({ path: ownPath, hosts, isGrpc });
 
-  /**
-   * A route that shares requests with the new one, other than the test request: one with the same
-   * path for some methods or headers, or one for all hosts, as a host counts for more than a path.
-   */
-  async function overlappingRoute(): Promise<Route | null> {
-    const routes = await all<Route>(apiPath`/routes?q=${ownPath}`);
-    const isWithin = (each: string) => each.replace(/^~\^?/, "").startsWith(ownPath);
-    const isShadowed = (route: Route) =>
-      hosts.length && !route.hosts?.length && route.paths?.some(isWithin);
-    const sharesPath = (route: Route) =>
-      isTwin(route, match) || (route.paths?.includes(ownPath) && route.hosts?.includes(hosts[0]));
-    return routes.find(isShadowed) ?? routes.find(sharesPath) ?? null;
-  }
-
   $effect(() => {
-    void [ownPath, hosts];
-    [taken, overlapping, isFree] = [null, null, false];
+    const wanted = match;
+    competition = null;
     const isPlain = !isPattern && hosts.length < 2 && !hostProblem;
     if (!(hasUrl || path || host) || created || !isPlain) return;
     return afterPause(async (isCurrent) => {
-      const found = await Promise.all([routeFor(match), overlappingRoute()]);
-      if (!isCurrent()) return;
-      // the gateway only explains the routes that are in effect
-      const waiting = pending.outcome.rows.flatMap(({ entity, after }) =>
-        entity === "routes" && after ? [after as Route] : [],
-      );
-      const twin = waiting.find((route) => isTwin(route, match));
-      [taken, overlapping] = [twin ?? found[0], found[1]];
-      isFree = !taken && !overlapping && !waiting.length && connection.includesAllRows;
+      const found = await pathWarnings(wanted);
+      if (isCurrent()) competition = found;
     });
   });
+  /** A team doesn't see all routes, and the gateway's router lacks those that are waiting. */
+  const knowsAllRoutes = $derived(
+    connection.includesAllRows && !pending.outcome.rows.some(({ entity }) => entity === "routes"),
+  );
 
   // the change may be undone, or discarded while it waits
   $effect(() => {
@@ -421,9 +402,11 @@
       const [route, response] = await save();
       if (!route) return;
       const isKnown = !isPattern && !writes.divert;
-      const found = isKnown ? await routeFor(match, route.id).catch(() => null) : null;
+      rival = isKnown
+        ? await rivalOf({ ...match, id: route.id }).catch(() => undefined)
+        : undefined;
       refusal = isKnown && !isGrpc ? await tryTest().catch(() => null) : null;
-      [created, rival] = [route, found?.id === route.id ? null : found];
+      created = route;
       await tick();
       form.querySelector(".result")?.scrollIntoView({ block: "center" });
       await saySaved(`Created ${name}`, idOf(route.service), response);
@@ -619,24 +602,12 @@
           {#if fix}<button type="button" class="link" onclick={() => (path = fix.value)}>
               {fix.label}
             </button> ·{/if}
-        {:else if taken}
-          <span class="warn">
-            <Status is="warn" label="Note" />
-            These requests {pending.affects(taken.id) ? "will go" : "now go"} to
-            {rivalText(taken, match)}
-          </span> ·
-        {:else if isFree && !errors.host && !errors.path}
+        {:else if competition?.length === 0 && knowsAllRoutes && !errors.host && !errors.path}
           <span class="ok"><Icon name="check" /> Available</span> ·
         {/if}
-        {#if overlapping && overlapping.id !== taken?.id}
-          <span class="warn">
-            <Status is="warn" label="Note" />
-            {hosts.length && !overlapping.hosts?.length
-              ? "May take requests from"
-              : "Shares its path with"} the route
-            {labelBy("routes", overlapping)}
-          </span> ·
-        {/if}
+        {#each competition ?? [] as text}
+          <span class="warn"><Status is="warn" label="Note" /> {text}</span> ·{" "}
+        {/each}
         {#if ownPath === "/"}Without a path, the route matches all paths
         {:else if isGrpc}A call's path is <code>/package.Service/Method</code>
         {:else if isPattern}

@@ -1,62 +1,19 @@
 <script lang="ts">
-  import { all, apiPath, connection, get, type Row } from "../../api.svelte";
+  import { apiPath, connection, get, type Row } from "../../api.svelte";
   import { nameList } from "../../effects";
   import type { Page } from "../../endpoints";
-  import { labelOf } from "../../format";
-  import { asRecord, idOf } from "../../json";
-  import type { EffectivePlugin, EffectivePlugins, Entity } from "../../responses";
-  import type { Selected } from "../../selection.svelte";
+  import { asRecord } from "../../json";
   import { afterPause } from "../../typing";
-  import { lacksOptions, listedBy, mistakesOf } from "./mistakes";
+  import { listedBy, mistakesOf } from "./mistakes";
   import SamePath from "./SamePath.svelte";
 
-  /** Warns of values in a form that don't fit each other, or the plugins and routes around them. */
+  /** Warns of values in a form that don't fit each other, or the entities around them. */
   interface Props {
     schema: string;
     plugin?: string;
     row: Row;
-    /** The entities that a new plugin is added to. */
-    targets: Selected[];
   }
-  let { schema, plugin, row, targets }: Props = $props();
-
-  /** A name that people have typed isn't looked up yet. */
-  const keyOf = (reference: unknown) => idOf(reference) || String(asRecord(reference).name ?? "");
-  const route = $derived(schema === "routes" ? idOf(row) : keyOf(row.route));
-  const service = $derived(keyOf(row.service));
-  const isCors = $derived(plugin === "cors" && row.enabled !== false);
-  const missesPreflights = $derived(schema === "routes" && lacksOptions(row));
-
-  async function plugins(): Promise<(Entity | EffectivePlugin)[]> {
-    if (route) return (await get<EffectivePlugins>(apiPath`/routes/${route}/effective`)).plugins;
-    const own = service ? await all(apiPath`/services/${service}/plugins`) : [];
-    const global = (await all("/plugins?q=cors")).filter((each) => !each.service);
-    return [...own, ...global].filter((each) => each.enabled && !each.route);
-  }
-
-  async function routes(): Promise<Entity[]> {
-    if (targets.length) {
-      const ids = new Set(targets.map((target) => target.row.id));
-      return (await all("/routes")).filter(
-        (each) => ids.has(each.id) || ids.has(idOf(each.service)),
-      );
-    }
-    if (route) return [await get<Entity>(apiPath`/routes/${route}`)];
-    return all(service ? apiPath`/services/${service}/routes` : "/routes");
-  }
-
-  function addOptions(names: string): string {
-    return `cors only gets preflight requests that match a route. Add OPTIONS to ${names}.`;
-  }
-
-  async function corsWarning(): Promise<string> {
-    if (isCors) {
-      const names = nameList((await routes()).filter(lacksOptions).map(labelOf));
-      return names && addOptions(`the methods of ${names}`);
-    }
-    const hasCors = missesPreflights && (await plugins()).some(({ name }) => name === "cors");
-    return hasCors ? addOptions("the methods") : "";
-  }
+  let { schema, plugin, row }: Props = $props();
 
   /** How many groups are looked up. */
   const MAX_GROUPS = 10;
@@ -124,7 +81,3 @@
     There is no consumer called {anonymous}, so requests without a valid credential will fail.
   </p>
 {/if}
-<!-- the role may not include the other entities -->
-{#await corsWarning().catch(() => "") then text}
-  {#if text}<p class="note warn wrapped" role="status">{text}</p>{/if}
-{/await}

@@ -94,8 +94,3 @@ const CHECKS: Record<string, (row: Row) => (string | false)[]> = {
 export function mistakesOf(name: string, row: Row): string[] {
   return (CHECKS[name]?.(row) ?? []).filter((text) => text !== false);
 }
-
-/** Whether a route's methods keep it from matching the preflight requests of browsers. */
-export function lacksOptions({ methods }: Row): boolean {
-  return items(methods).length > 0 && !items(methods).includes("OPTIONS");
-}
