@@ -2,7 +2,7 @@
 
 import { all, allowed, ApiError, type Row } from "./api.svelte";
 import { labelOf } from "./format";
-import { idOf, isRecord } from "./json";
+import { asList, idOf, isRecord } from "./json";
 import type { Entity } from "./responses";
 import { ownFields } from "./roles";
 import type { Selected } from "./selection.svelte";
@@ -74,6 +74,10 @@ export async function switched(selected: Selected[], enabled: boolean): Promise<
     // A route is disabled together with its service.
     if (plugin?.enabled || ids.has(idOf(row.service))) return [];
     if (plugin) return { method: "PATCH", path: `${below}/${plugin.id}`, body: { enabled: true } };
+    if (!asList(row.protocols).some((name) => /^(http|grpc)/.test(String(name)))) {
+      const advice = "Only HTTP and gRPC routes can be disabled. Disable its service instead.";
+      throw new Error(`The route ${labelOf(row)} is for ${String(row.protocols)}. ${advice}`);
+    }
     if (plugins.has(row.id)) {
       throw new Error(`The route ${labelOf(row)} already has a ${TERMINATION}. Edit that instead.`);
     }

@@ -1,6 +1,6 @@
 // Rate limits in words. One that each node counts by itself says so, if there are other nodes.
 
-import { elapsed, grouped } from "./format";
+import { DAY, elapsed, grouped } from "./format";
 import { mayHavePeers } from "./state.svelte";
 
 interface Summarized {
@@ -9,6 +9,8 @@ interface Summarized {
 }
 
 const WINDOWS: Record<number, string> = { 1: "s", 60: "min", 3_600: "h", 86_400: "day" };
+/** The gateway reports the months and years of the calendar as this many days. */
+const PERIODS: Record<number, string> = { 30: "month", 365: "year" };
 
 /** `min`, `10 s` */
 export function windowName(seconds: number): string {
@@ -17,7 +19,7 @@ export function windowName(seconds: number): string {
 
 /** `600/min` */
 export function perWindow(limit: number, seconds: number): string {
-  return `${grouped(limit)}/${windowName(seconds)}`;
+  return `${grouped(limit)}/${PERIODS[seconds / DAY] ?? windowName(seconds)}`;
 }
 
 /** What a plugin does: `600/min per consumer, per node` */

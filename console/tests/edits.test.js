@@ -212,6 +212,9 @@ test("forms warn of a path that is taken, and reject one with a query", async ()
   const page = await open(browser, node, "/routes/locked-door/edit");
   await page.locator("[id='entity.paths-0']").fill("/door");
   await page.getByText("now go to the route open-door, which has the same path").waitFor();
+  await node.add("/routes", { name: "letterbox", paths: ["/letters"], methods: ["POST"] });
+  await page.locator("[id='entity.paths-0']").fill("/letters");
+  await page.getByText("Shares its path with the route letterbox").waitFor();
   await page.getByRole("button", { name: "Discard" }).click();
 
   await page.goto(`${node.console}/new`);

@@ -1,6 +1,7 @@
 // Incidents in a real browser: which change has broken a route, and which node is gone.
 
 import assert from "node:assert/strict";
+import { execFileSync, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { createServer } from "node:http";
 import { after, before } from "node:test";
@@ -18,6 +19,7 @@ const BUSY = 20;
 const BEFORE = 200;
 /** How long to wait until the console shows what is wrong, in milliseconds. */
 const ALERT_TIMEOUT = 180_000;
+const SECRET = "a-secret-of-more-than-32-characters";
 
 let browser;
 before(async () => (browser = await launch()));
@@ -186,7 +188,7 @@ async function cluster(t, size, settings = {}) {
   return ports.map((port, at) => async () => {
     const node = await start({
       KONG_CLUSTER: "on",
-      KONG_CLUSTER_SECRET: "a-secret-of-more-than-32-characters",
+      KONG_CLUSTER_SECRET: SECRET,
       KONG_CLUSTER_LISTEN: `127.0.0.1:${port}`,
       KONG_CLUSTER_SEEDS: ports.map((each) => `127.0.0.1:${each}`).join(","),
       KONG_CLUSTER_SIZE_HINT: String(size),
@@ -570,6 +572,85 @@ test("the cluster page has the propagation time and the shared rate limits", asy
   await page.getByText("No change was measured in this time").waitFor();
   nodes[1].kill();
   await limits.getByText("Without gw-2").waitFor();
+  await close(page);
+});
+
+/** Starts Redis, and returns the fields with which a plugin uses it. */
+async function startRedis(t) {
+  const port = await freePort();
+  const server = spawn("redis-server", ["--port", port, "--bind", "127.0.0.1", "--save", ""]);
+  t.after(() => server.kill());
+  await new Promise((resolve, reject) => {
+    server.on("error", reject).on("exit", reject);
+    server.stdout.on("data", (text) => String(text).includes("Ready to accept") && resolve());
+  });
+  return { host: "127.0.0.1", port };
+}
+
+for (const policy of ["cluster", "redis"]) {
+  test(`a quota with the policy ${policy} is shown and reset for all nodes`, async (t) => {
+    const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
+    await Promise.all(nodes.map((node) => ready(node)));
+    const [first, second] = nodes;
+    const redis = policy === "redis" ? await startRedis(t) : undefined;
+    await first.add("/routes", { name: "all", paths: ["/"] });
+    await first.add("/consumers", { username: "anna" });
+    await first.add("/consumers/anna/key-auth", { key: "anna-key" });
+    await first.addAll("/plugins", [
+      { name: "key-auth" },
+      { name: "rate-limiting", config: { month: 2, policy, redis } },
+      { name: "request-termination", config: { status_code: 200 } },
+    ]);
+    await first.add("/cluster/barrier", {});
+    const status = async ({ proxy }) => (await fetch(`${proxy}/?apikey=anna-key`)).status;
+    assert.deepEqual([await status(first), await status(second)], [200, 200]);
+    assert.equal(await status(first), 429);
+
+    const page = await open(browser, second, "/consumers?view=near");
+    await page.getByText("100% of 2/month").waitFor();
+    await page.goto(`${second.console}/consumers/anna`);
+    await page.getByRole("row", { name: /2\/month.*2 of 2/ }).waitFor();
+    await page.getByRole("button", { name: "Reset", exact: true }).click();
+    await page.getByRole("button", { name: "Reset quotas" }).click();
+    await page.getByText("Reset the quotas").waitFor();
+    assert.deepEqual([await status(first), await status(second)], [200, 200]);
+    await close(page);
+  });
+}
+
+test("a node that hangs is named when its request is looked up", async (t) => {
+  const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
+  await Promise.all(nodes.map((node) => ready(node)));
+  const id = (await fetch(`${nodes[1].proxy}/nowhere`)).headers.get("X-Kong-Request-Id");
+
+  nodes[1].child.kill("SIGSTOP");
+  const page = await open(browser, nodes[0], `/requests/${id}`);
+  await page.getByRole("heading", { name: "gw-2 didn't respond" }).waitFor();
+  nodes[1].child.kill("SIGCONT");
+  await page.getByRole("heading", { name: "GET /nowhere" }).first().waitFor();
+  await close(page);
+});
+
+test("the command of Add node joins a cluster that has a name", async (t) => {
+  const KONG_CLUSTER_NAME = "shop floor";
+  const first = await (await cluster(t, 1, { KONG_CLUSTER_NAME }))[0]();
+  await ready(first);
+  const page = await open(browser, first, "/cluster");
+  await page.getByRole("button", { name: "Add node" }).click();
+
+  // A shell reads the command, and prints the variables that it would start the node with.
+  const command = await page.getByRole("dialog").locator("pre").innerText();
+  const env = { PATH: process.env.PATH, SECRET };
+  const lines = execFileSync("sh", ["-c", command.replace("troop start", "env")], { env });
+  const variables = [...String(lines).matchAll(/^(TROOP_\w+)=(.*)$/gm)].map((own) => own.slice(1));
+  const second = await start({
+    ...Object.fromEntries(variables),
+    TROOP_CLUSTER_LISTEN: `127.0.0.1:${await freePort()}`,
+  });
+  t.after(() => second.stop());
+
+  await page.keyboard.press("Escape");
+  await page.getByText("All 2 nodes in sync").waitFor();
   await close(page);
 });
 

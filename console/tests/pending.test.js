@@ -306,3 +306,35 @@ test("a new service is checked for its port, and against routes that wait", asyn
   await page.getByText("These requests will go to the route cart").waitFor();
   await close(page);
 });
+
+test("Explain and the MCP tab say that they lack the changes that wait", async (t) => {
+  const [, page] = await begin(t, "/routes/cart");
+  await press(page, "Delete");
+  await page
+    .getByRole("dialog")
+    .getByRole("button", { name: /^Delete/ })
+    .click();
+  await waits(page, 1);
+  await follow(page, "Explain");
+  await page.getByLabel("URL or curl command").fill("http://localhost/cart");
+  await press(page, "Explain");
+  await page.getByText("This doesn't include the changes that aren't applied yet").waitFor();
+
+  await page.locator(".side a[href$=services]").click();
+  await follow(page, "New service");
+  await press(page, "MCP server");
+  await follow(page, "OpenAPI description");
+  const paths = { "/orders": { get: { operationId: "listOrders" } } };
+  const servers = [{ url: "http://orders.test" }];
+  const description = JSON.stringify({
+    openapi: "3.0.3",
+    info: { title: "Orders" },
+    servers,
+    paths,
+  });
+  await page.getByRole("textbox", { name: "OpenAPI description" }).fill(description);
+  await page.getByRole("checkbox", { name: "listOrders" }).check();
+  await press(page, "Create 1 tool");
+  await page.getByText("This page doesn't include the changes that aren't applied yet").waitFor();
+  await close(page);
+});

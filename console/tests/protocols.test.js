@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { createRequire } from "node:module";
 import { connect } from "node:net";
 import { after, before } from "node:test";
 import { close, freePort, launch, mcpServer, open, problems } from "./support.js";
@@ -115,6 +116,62 @@ test("the MCP tab includes what the route's other plugins require", async (t) =>
     await page.getByText(text).waitFor();
   }
   await close(page);
+});
+
+/** The names of the tools that the official SDK's client gets, or the status that rejects it. */
+async function listedBySdk(url, headers) {
+  const load = createRequire(`${process.env.TOOLS}/npm/tests/stock/mcp/`);
+  const { Client } = load("@modelcontextprotocol/sdk/client/index.js");
+  const http = load("@modelcontextprotocol/sdk/client/streamableHttp.js");
+
+  const client = new Client({ name: "test", version: "1" });
+  try {
+    await client.connect(
+      new http.StreamableHTTPClientTransport(new URL(url), { requestInit: { headers } }),
+    );
+    return (await client.listTools()).tools.map(({ name }) => name).sort();
+  } catch (error) {
+    return error.code;
+  } finally {
+    await client.close();
+  }
+}
+
+test("the MCP tab shows each consumer the tools that the official SDK lists", async (t) => {
+  const server = await mcpServer(["delete", "read", "write"].map((name) => ({ name })));
+  t.after(() => server.close());
+  const tools = [
+    { name: "delete", acl: { allow: ["admins"] } },
+    { name: "write", acl: { deny: ["interns"] } },
+  ];
+  const url = await serve("drive", server, {
+    acl: { allow: ["admins", "writers", "interns"], include_consumer_groups: true },
+    "ai-mcp-proxy": { mode: "passthrough-listener", include_consumer_groups: true, tools },
+  });
+  assert.equal(await listedBySdk(url, {}), 401);
+
+  const expected = {
+    admins: ["delete", "read", "write"],
+    writers: ["read", "write"],
+    interns: ["read"],
+    guests: 403,
+  };
+  for (const [group, names] of Object.entries(expected)) {
+    const username = `one-of-${group}`;
+    await node.add("/consumers", { username });
+    await node.add(`/consumers/${username}/key-auth`, { key: username });
+    await node.add("/consumer_groups", { name: group });
+    await node.add(`/consumers/${username}/consumer_groups`, { group });
+    assert.deepEqual(await listedBySdk(url, { apikey: username }), names);
+
+    const page = await open(browser, node, "/routes/drive/mcp");
+    await page.getByLabel("View as").fill(username);
+    await page.keyboard.press("Enter");
+    await page.getByText(`${username} ${names === 403 ? "can't call" : "sees"}`).waitFor();
+    const shown = await page.getByRole("table", { name: "Tools" }).locator("b").allInnerTexts();
+    assert.deepEqual(shown.sort(), names === 403 ? [] : names);
+    await close(page);
+  }
 });
 
 test("the MCP tab names a rule that matches nothing", async (t) => {
@@ -247,6 +304,27 @@ test("a failing TCP route has connections, and neither statuses nor consumers", 
   } finally {
     own.stop();
   }
+});
+
+test("a TCP route isn't called disabled while it forwards connections", async () => {
+  const page = await open(browser, node, "/services");
+  const press = (name) => page.getByRole("button", { name, exact: true }).click();
+
+  await page.getByRole("checkbox", { name: "Select db" }).check();
+  await press("Disable");
+  await page.getByText("Only HTTP and gRPC routes can be disabled").waitFor();
+  await press("Cancel");
+  await press("Also select the service db");
+  await press("Disable");
+  await press("Disable 1 service");
+  await page.getByText("Disabled 1 service").waitFor();
+  assert.equal((await node.get("/services/db")).enabled, false);
+  assert.deepEqual((await node.get("/routes/db/plugins")).data, []);
+
+  await page.getByRole("checkbox", { name: "Select db" }).check();
+  await press("Enable");
+  await page.getByText("until you also select and enable its service").waitFor();
+  await close(page);
 });
 
 test("a UDP route that no port leads to isn't shown as working", async () => {

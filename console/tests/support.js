@@ -271,7 +271,10 @@ export async function withAlerts(browser, node, path, edit) {
 /** An MCP server without sessions. Its `tools` can be changed, and `call` makes their results. */
 export async function mcpServer(tools, call = () => ({})) {
   const server = createServer(async (request, response) => {
+    if (request.method !== "POST") return response.writeHead(405).end();
     const { id, method, params } = await json(request);
+    if (id === undefined) return response.writeHead(202).end();
+
     const results = {
       initialize: () => ({
         protocolVersion: params.protocolVersion,

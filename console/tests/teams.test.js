@@ -321,3 +321,25 @@ test("a typed key leads to its owner, and stays out of the address", async () =>
   assert.ok(!addresses.join().includes(key.slice(0, 16)));
   await close(page);
 });
+
+test("the first user must be able to manage the others, and its token can be copied", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  const page = await open(browser, own, "/users");
+  await page.getByRole("button", { name: "New user" }).click();
+  await page.getByLabel("Name", { exact: true }).fill("anna");
+  await page.getByRole("checkbox", { name: "viewer" }).check();
+  await page.getByRole("button", { name: "Add user" }).click();
+  await page.getByText("The first user needs the role super-admin").waitFor();
+
+  await page.getByRole("checkbox", { name: "super-admin" }).check();
+  await page.getByRole("button", { name: "Add user" }).click();
+  const question = page.getByRole("dialog", { name: "Add the first user" });
+  const token = await question.locator(".note").last().innerText();
+  await question.getByRole("button", { name: "Add the first user" }).click();
+  await page.getByLabel("Token", { exact: true }).fill(token);
+  await page.keyboard.press("Enter");
+  await page.getByRole("row", { name: /anna.*super-admin/ }).waitFor();
+  assert.equal((await fetch(`${own.admin}/services`)).status, 401);
+  await close(page);
+});

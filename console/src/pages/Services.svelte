@@ -333,6 +333,10 @@
     return services.filter(({ id }) => !selection.has(id) && isCovered(id));
   });
 
+  function staysDisabled({ row: { service } }: Selected): boolean {
+    return byId.get(idOf(service))?.enabled === false && !selection.has(idOf(service));
+  }
+
   function exportYaml() {
     void exportEntities([...asRows("services", shownServices), ...asRows("routes", shownRoutes)]);
   }
@@ -600,7 +604,7 @@
       <kbd>J</kbd> <kbd>K</kbd> Navigate &nbsp; <kbd>X</kbd> Select &nbsp; <kbd>↵</kbd> Open
     </span>
   </p>
-  <Bulk exportRows={exportSelected} hidden={hiddenRows}>
+  <Bulk exportRows={exportSelected} hidden={hiddenRows} {staysDisabled}>
     {#if owners.length}
       <button
         type="button"

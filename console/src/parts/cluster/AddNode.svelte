@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { quoted } from "../../curl";
   import { asRecord } from "../../json";
   import type { ClusterMember } from "../../responses";
   import { node, usesFollowers } from "../../state.svelte";
@@ -46,7 +47,7 @@
 
   function startWith(...variables: string[]): string {
     const name = asRecord(settings).cluster_name;
-    if (name) variables.push(`TROOP_CLUSTER_NAME=${name}`);
+    if (name) variables.push(`TROOP_CLUSTER_NAME=${quoted(String(name))}`);
     return [...variables, "troop start"].join(" \\\n  ");
   }
 </script>

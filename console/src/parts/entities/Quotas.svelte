@@ -1,6 +1,6 @@
 <script lang="ts">
   import { allowed, get } from "../../api.svelte";
-  import { DAY, elapsed, grouped, nameOf } from "../../format";
+  import { elapsed, grouped, nameOf } from "../../format";
   import { perWindow } from "../../limits";
   import type { Quota } from "../../responses";
   import { to } from "../../router.svelte";
@@ -13,9 +13,6 @@
 
   /** From this share on, a quota is nearly exhausted. */
   const NEAR = 0.8;
-  /** The plugins whose windows of this many days are those of the calendar. */
-  const FOLLOW_CALENDAR = ["rate-limiting", "response-ratelimiting"];
-  const LONG_PERIODS: Record<number, string> = { 30: "month", 365: "year" };
 
   let quotas: Quota[] = $state.raw([]);
   let missing: string[] = $state.raw([]);
@@ -24,11 +21,6 @@
     quotas = found?.data.filter(({ used }) => used !== 0) ?? [];
     missing = found?.missing_nodes ?? [];
   }, 15);
-
-  function limitOf({ limit, window, plugin }: Quota): string {
-    const period = FOLLOW_CALENDAR.includes(plugin.name ?? "") && LONG_PERIODS[window / DAY];
-    return period ? `${grouped(limit)}/${period}` : perWindow(limit, window);
-  }
 
   function scopeOf({ route, service, node, credential }: Quota): string {
     const scope = route
@@ -58,7 +50,7 @@
           <tr>
             <td class="flex">
               <a class="m" href={to("plugins", quota.plugin.id)}>
-                {limitOf(quota)}
+                {perWindow(quota.limit, quota.window)}
               </a>
               <p class="dim cut">{scopeOf(quota)}</p>
             </td>

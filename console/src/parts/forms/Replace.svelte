@@ -36,8 +36,6 @@
   const before: Partial<CertificateSummary> = $derived((isAlternative ? alternative : main) ?? {});
   const kept = $derived(isAlternative ? main : alternative);
   const replaced = $derived(isAlternative ? row.cert_alt : row.cert);
-  /** Host names that clients use, but the new certificate isn't for. */
-  const missing: string[] = $derived(next ? uncovered(next, row.snis ?? []) : []);
   const facts = $derived(
     next
       ? [
@@ -49,6 +47,20 @@
         ]
       : [],
   );
+
+  function warningsAbout(own: CertificateSummary): string[] {
+    const missing = uncovered(own, row.snis ?? []).join(", ");
+    const isNoLonger = own.not_after >= gatewayTime() && own.not_after <= (before.not_after ?? 0);
+    return [
+      isVaultReference(replaced) &&
+        `This replaces ${replaced}, so renewals in the vault no longer apply.`,
+      lostChain(replaced, body.cert),
+      chainFlaw(own) && `Its ${chainFlaw(own)}. Use the issuer's current chain.`,
+      missing && `Not valid for ${missing}, which clients use.`,
+      own.not_before > gatewayTime() && `Clients will reject it until ${date(own.not_before)}.`,
+      isNoLonger && "Doesn't expire later than the current one.",
+    ].flatMap((text) => text || []);
+  }
 
   function open() {
     [text, next, error] = ["", null, ""];
@@ -196,37 +208,12 @@
           The {typeOf(kept)} certificate stays, and expires on {date(kept.not_after)}.
         </p>
       {/if}
-      {#if isVaultReference(replaced)}
-        <p class="note warn">This replaces {replaced}, so renewals in the vault no longer apply.</p>
-      {/if}
-      {#if lostChain(replaced, body.cert)}
-        <p class="note warn">
-          <Status is="warn" label="Warning" />
-          {lostChain(replaced, body.cert)}
-        </p>
-      {/if}
-      {#if chainFlaw(next)}<p class="note warn">
-          <Status is="warn" label="Warning" /> Its {chainFlaw(next)}. Use the issuer's current
-          chain.
-        </p>{/if}
-      {#if missing.length}
-        <p class="note warn">
-          <Status is="warn" label="Warning" /> Not valid for {missing.join(", ")}, which clients
-          use.
-        </p>
-      {/if}
-      {#if next.not_before > gatewayTime()}
-        <p class="note warn">
-          <Status is="warn" label="Warning" /> Clients will reject it until {date(next.not_before)}.
-        </p>
-      {/if}
+      {#each warningsAbout(next) as text}
+        <p class="note warn"><Status is="warn" label="Warning" /> {text}</p>
+      {/each}
       {#if next.not_after < gatewayTime()}
         <p class="note bad">
           <Status is="bad" label="Error" /> It has expired. Clients will reject it.
-        </p>
-      {:else if next.not_after <= (before.not_after ?? 0)}
-        <p class="note warn">
-          <Status is="warn" label="Warning" /> Doesn't expire later than the current one.
         </p>
       {/if}
     {/if}

@@ -29,10 +29,12 @@
     exportRows?: (selected: Selected[]) => void;
     /** How many selected rows the list doesn't show. */
     hidden?: number;
+    /** Whether a row is a route whose service is disabled and isn't selected. */
+    staysDisabled?: (row: Selected) => boolean;
     /** Follows the actions. */
     children?: Snippet;
   }
-  let { exportRows, hidden = 0, children }: Props = $props();
+  let { exportRows, hidden = 0, staysDisabled = () => false, children }: Props = $props();
 
   type Action = "tag" | "untag" | "enable" | "disable" | "delete";
   const VERBS: Record<Action, [verb: string, done: string]> = {
@@ -208,22 +210,11 @@
         </a>
       {/if}
       {#if canSwitch}
-        <button
-          type="button"
-          class="btn"
-          onclick={() => open("disable")}
-          {@attach changes("update")}
-        >
-          Disable
-        </button>
-        <button
-          type="button"
-          class="btn"
-          onclick={() => open("enable")}
-          {@attach changes("update")}
-        >
-          Enable
-        </button>
+        {#each ["disable", "enable"] as const as each}
+          <button type="button" class="btn" onclick={() => open(each)} {@attach changes("update")}>
+            {VERBS[each][0]}
+          </button>
+        {/each}
       {/if}
       {#if exportRows}
         <button type="button" class="btn" onclick={() => exportRows(selected)}>Export YAML</button>
@@ -314,6 +305,9 @@
       </div>
     {:else if isReady && (tags || !isTagging)}
       <p class="mid" role="status">Nothing would change</p>
+    {/if}
+    {#if action === "enable" && selected.some(staysDisabled)}
+      <p class="note warn">A route stays disabled until you also select and enable its service.</p>
     {/if}
     <div class="row">
       <button class={["btn", action === "delete" ? "risk" : "solid"]} disabled={!isReady || !total}>

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { place, to } from "../../router.svelte";
   import { views } from "../../views.svelte";
+  import FormDialog from "../forms/FormDialog.svelte";
 
   /** The views that people have saved for this page, as more tabs. */
   const current = $derived(views.current);
@@ -8,19 +9,8 @@
   const isSaved = $derived(saved.some((view) => view.query === current));
   const hasFilter = $derived(["q", "view", "sort"].some((name) => place.query[name]));
 
-  let dialog: HTMLDialogElement;
-  let name = $state("");
-
-  function open() {
-    name = place.query.q ?? "";
-    dialog.showModal();
-  }
-
-  function save(event: Event) {
-    event.preventDefault();
-    views.save(name.trim());
-    dialog.close();
-  }
+  /** The name in the open form. */
+  let name = $state<string>();
 </script>
 
 {#each saved as view (view.query)}
@@ -39,24 +29,12 @@
   {/if}
 {/each}
 {#if hasFilter && !isSaved}
-  <button type="button" onclick={open}>+ Save view</button>
+  <button type="button" onclick={() => (name = place.query.q ?? "")}>+ Save view</button>
 {/if}
-<dialog bind:this={dialog} aria-label="Save view">
-  <form class="stack" onsubmit={save}>
-    <h2>Save view</h2>
-    <!-- svelte-ignore a11y_autofocus -->
-    <input
-      class="input"
-      autofocus
-      required
-      aria-label="Name"
-      autocomplete="off"
-      bind:value={name}
-    />
+{#if name !== undefined}
+  {const save = async () => views.save(name!.trim())}
+  <FormDialog title="Save view" action="Save view" {save} onclose={() => (name = undefined)}>
+    <input class="input" required aria-label="Name" autocomplete="off" bind:value={name} />
     <p class="hint">Only in this browser. To share the view, send its address.</p>
-    <div class="row">
-      <button class="btn solid">Save view</button>
-      <button type="button" class="btn plain" onclick={() => dialog.close()}>Cancel</button>
-    </div>
-  </form>
-</dialog>
+  </FormDialog>
+{/if}
