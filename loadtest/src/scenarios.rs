@@ -278,6 +278,11 @@ const CHAT: RequestProfile = RequestProfile {
     connections: 50,
     ..PLAIN
 };
+const HTTP2: RequestProfile = RequestProfile {
+    protocol: Protocol::Http2(16),
+    connections: 4,
+    ..PLAIN
+};
 const GRPC: RequestProfile = RequestProfile {
     protocol: Protocol::Grpc(16),
     path: RequestPath::Grpc,
@@ -313,6 +318,29 @@ const fn beside_unread(asks: RequestProfile) -> Scenario {
         asks,
         beside: PeerLoad::Nothing,
         reference: Some(reference),
+        ..SCENARIO
+    }
+}
+
+/// Compared with nginx, and with Troop's default workers.
+const fn on_actix_web(setup: GatewaySetup, asks: RequestProfile) -> Scenario {
+    const FIGURES: &[MainFigure] = &[
+        over(TROOP_PLAIN, cpu("CPU, of the builtin workers'")),
+        cpu("CPU, of nginx's"),
+    ];
+    let reference = ReferenceRun {
+        name: TROOP_PLAIN,
+        setup,
+        asks,
+    };
+    Scenario {
+        setup: GatewaySetup {
+            on_actix_web: true,
+            ..setup
+        },
+        asks,
+        reference: Some(reference),
+        figures: FIGURES,
         ..SCENARIO
     }
 }
@@ -361,9 +389,11 @@ pub static SCENARIOS: &[Scenario] = &[
         figures: &[over(NGINX, figure("p99, of nginx's", Metric::P99))],
         needs_many_rounds: true, ..SCENARIO },
     Scenario { name: "actix-web", title: "A plain request with proxy_workers = actix-web",
-        setup: GatewaySetup { on_actix_web: true, ..NO_PLUGIN }, reference: BESIDE_PLAIN,
-        figures: &[over(TROOP_PLAIN, cpu("CPU, of the builtin workers'")), cpu("CPU, of nginx's")],
-        ..PLUGIN },
+        ..on_actix_web(NO_PLUGIN, PLAIN) },
+    Scenario { name: "actix-web-http2", title: "The same over HTTP/2",
+        ..on_actix_web(NO_PLUGIN, HTTP2) },
+    Scenario { name: "actix-web-grpc", title: "The same with unary gRPC calls",
+        ..on_actix_web(serving(SpecialService::Grpc), GRPC) },
     Scenario { name: "body-10k", title: "10 KB of answer",
         asks: RequestProfile { path: RequestPath::File("/files/10k", 10_000), ..PLAIN },
         ..SCENARIO },
@@ -385,8 +415,7 @@ pub static SCENARIOS: &[Scenario] = &[
         ..SCENARIO },
     Scenario { name: "http2",
         title: "HTTP/2 in clear: 4 connections, 16 requests at a time on each",
-        asks: RequestProfile { protocol: Protocol::Http2(16), connections: 4, ..PLAIN },
-        figures: BEST_PEER, needs_many_rounds: true, ..SCENARIO },
+        asks: HTTP2, figures: BEST_PEER, needs_many_rounds: true, ..SCENARIO },
     Scenario { name: "http2-tls", title: "HTTP/2 over TLS: 4 connections, 16 requests at a time on \
         each",
         asks: RequestProfile { protocol: Protocol::Http2Tls(16), connections: 4, ..PLAIN },
