@@ -606,8 +606,12 @@ for (const policy of ["cluster", "redis"]) {
     assert.deepEqual([await status(first), await status(second)], [200, 200]);
     assert.equal(await status(first), 429);
 
-    const page = await open(browser, second, "/consumers?view=near");
-    await page.getByText("100% of 2/month").waitFor();
+    const page = await open(browser, second, "/consumers");
+    // The list also counts the rejected request.
+    const percent = async () => (await second.get("/near-limit")).data[0]?.percent;
+    while ((await percent()) !== 150) await page.waitForTimeout(100);
+    await page.goto(`${second.console}/consumers?view=near`);
+    await page.getByText("150% of 2/month").waitFor();
     await page.goto(`${second.console}/consumers/anna`);
     await page.getByRole("row", { name: /2\/month.*2 of 2/ }).waitFor();
     await page.getByRole("button", { name: "Reset", exact: true }).click();
@@ -632,7 +636,7 @@ test("a node that hangs is named when its request is looked up", async (t) => {
 });
 
 test("the command of Add node joins a cluster that has a name", async (t) => {
-  const KONG_CLUSTER_NAME = "shop floor";
+  const KONG_CLUSTER_NAME = "shop/floor";
   const first = await (await cluster(t, 1, { KONG_CLUSTER_NAME }))[0]();
   await ready(first);
   const page = await open(browser, first, "/cluster");

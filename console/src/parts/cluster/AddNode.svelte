@@ -1,5 +1,4 @@
 <script lang="ts">
-  import { quoted } from "../../curl";
   import { asRecord } from "../../json";
   import type { ClusterMember } from "../../responses";
   import { node, usesFollowers } from "../../state.svelte";
@@ -47,7 +46,7 @@
 
   function startWith(...variables: string[]): string {
     const name = asRecord(settings).cluster_name;
-    if (name) variables.push(`TROOP_CLUSTER_NAME=${quoted(String(name))}`);
+    if (name) variables.push(`TROOP_CLUSTER_NAME=${name}`);
     return [...variables, "troop start"].join(" \\\n  ");
   }
 </script>
