@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use actix_web::HttpRequest;
+use actix_web::{HttpMessage, HttpRequest};
 use socket2::SockRef;
 use troop_proxy::handler::ClientConnection;
 
@@ -23,7 +23,7 @@ pub enum Client {
 impl Client {
     /// Returns `None` if an `HttpServer` hasn't reported the request's connection.
     pub fn of(request: &HttpRequest) -> Option<Self> {
-        if let Some(gate) = request.conn_data::<Rc<Gate>>() {
+        if let Some(gate) = request.extensions().get::<Rc<Gate>>() {
             return Some(Self::Gate(Rc::clone(gate)));
         }
 

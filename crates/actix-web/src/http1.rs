@@ -1,36 +1,47 @@
-//! Runs an `App` on actix-web's HTTP/1 service, for connections that Troop has accepted.
+//! Runs an `App` on actix-web's HTTP/1 codec, for connections that Troop has accepted.
+//!
+//! actix-web's own dispatcher decodes thousands of pipelined requests at once, keeps 128 KiB of
+//! unfinished headers, and never shrinks its buffers. Here, the codec only gets the headers of one
+//! request at a time, and a request that waits has no buffer.
 
-use std::convert::Infallible;
-use std::future::{poll_fn, ready};
+use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::task::{Context, Poll};
-use std::time::Duration;
 
-use actix_http::{HttpServiceBuilder, KeepAlive, Protocol, Request, Response};
+use actix_codec::{Decoder, Encoder};
+use actix_http::h1::{Codec, Message};
+use actix_http::{HttpMessage, Request, Response, ServiceConfig};
 use actix_service::{Service, ServiceFactory, fn_service, map_config};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
-use actix_web::dev::{AppConfig, Extensions, ServiceRequest, ServiceResponse};
-use actix_web::http::{ConnectionType, StatusCode};
+use actix_web::dev::{AppConfig, ServiceRequest, ServiceResponse};
+use actix_web::http::{ConnectionType, StatusCode, Version as ActixVersion};
 use actix_web::{App, Error, HttpResponse};
-use bytes::Bytes;
+use bytes::BytesMut;
 use futures_util::future::LocalBoxFuture;
+use troop_http::syntax::same;
+use troop_http::{HttpError, Version};
 use troop_proxy::engine::ProxyEngine;
 use troop_proxy::server::Worker;
-use troop_proxy::server::http1::service::{CheckedRequest, Http1Service, ServiceOutcome};
+use troop_proxy::server::http1::service::{CheckedRequest, Http1Service, ParseOutcome};
 
-use crate::gate::{AppOwner, Gate, GateStream};
+use crate::gate::Gate;
+use crate::payload::{self, HIDDEN_HEADERS};
+use crate::response::MAX_PIECE;
+use crate::service;
 use crate::worker::WebWorker;
-use crate::{payload, service};
 
-/// The dispatcher passes a response on once it has this many bytes, which keeps its buffer small.
-const WRITE_BUFFER: usize = 4 * 1024;
+const UNPARSABLE: HttpError = HttpError::new(400, "actix-web rejects the URL or the headers");
 
-/// A node serves a request itself if its headers have more bytes than this. The dispatcher would
-/// enlarge its buffer, and keep it until the response is complete.
-const MAX_HEAD: usize = 7 * 1024;
+/// Whose `App` gets the requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AppOwner {
+    /// The `App` has nothing but the proxy, so it needs no headers, and Troop may serve what
+    /// actix-web rejects.
+    Node,
+    /// No request may bypass the middleware, which can also change it.
+    Application,
+}
 
 /// Lets actix-web serve the HTTP/1 requests of a node's worker.
 pub fn start_http1(worker: Rc<Worker<ProxyEngine>>) -> LocalBoxFuture<'static, io::Result<()>> {
@@ -61,23 +72,11 @@ where
     let app = map_config(app, |()| AppConfig::default());
     let app = Rc::new(app.new_service(()).await.map_err(failed)?);
 
-    // Troop's server has the timeouts.
-    let http = HttpServiceBuilder::default()
-        .keep_alive(KeepAlive::Os)
-        .client_request_timeout(Duration::ZERO)
-        .h1_write_buffer_size(WRITE_BUFFER)
-        .on_connect_ext(|stream: &GateStream, data: &mut Extensions| {
-            data.insert(Rc::clone(&stream.gate));
-        })
-        .finish(fn_service(move |request: Request| {
-            call_app(Rc::clone(&app), request)
-        }));
-    let http = http.new_service(()).await.map_err(failed)?;
-
     let service = GatedService {
         worker,
         owner,
-        http,
+        config: ServiceConfig::default(),
+        app,
     };
     server.http1_service.get_or_init(|| Rc::new(service));
     Ok(())
@@ -86,46 +85,84 @@ where
 struct GatedService<S> {
     worker: Rc<WebWorker>,
     owner: AppOwner,
-    http: S,
+    /// The codec takes the date from this. Troop's server has the timeouts.
+    config: ServiceConfig,
+    app: Rc<S>,
 }
 
-impl<S> Http1Service for GatedService<S>
+impl<S, B> Http1Service for GatedService<S>
 where
-    S: Service<(GateStream, Protocol, Option<SocketAddr>), Future: 'static>,
+    S: Service<Request, Response = ServiceResponse<B>, Error = Error> + 'static,
+    B: MessageBody + 'static,
 {
-    fn serve(&self, request: CheckedRequest) -> LocalBoxFuture<'static, ServiceOutcome> {
-        if self.owner == AppOwner::Node && request.head.len > MAX_HEAD {
-            return Box::pin(ready(ServiceOutcome::Declined(request.exchange)));
-        }
-
-        let stream = Gate::open(Rc::clone(&self.worker), self.owner, request);
-        let gate = Rc::clone(&stream.gate);
-        let peer = gate.client.client.peer;
-        let dispatcher = self.http.call((stream, Protocol::Http1, Some(peer)));
-
-        Box::pin(async move {
-            let is_complete = {
-                let dispatcher = pin!(dispatcher);
-                gate.run(dispatcher).await
+    fn parse(&self, text: &[u8], version: Version) -> ParseOutcome {
+        let (owner, mut codec) = (self.owner, Codec::new(self.config.clone()));
+        let decoded = codec.decode(&mut visible_head(text, version, owner));
+        let Ok(Some(Message::Item(mut request))) = decoded else {
+            return match owner {
+                AppOwner::Node => ParseOutcome::Declined,
+                AppOwner::Application => ParseOutcome::Rejected(UNPARSABLE),
             };
-            gate.close(is_complete)
-        })
+        };
+
+        let (worker, app) = (Rc::clone(&self.worker), Rc::clone(&self.app));
+        ParseOutcome::Accepted(Box::new(move |checked: CheckedRequest| {
+            let gate = Gate::open(worker, checked);
+            request.head_mut().peer_addr = Some(gate.client.client.peer);
+            request.extensions_mut().insert(Rc::clone(&gate));
+            if owner == AppOwner::Application {
+                payload::restore(&mut request, &gate);
+            }
+
+            Box::pin(async move {
+                let is_complete = {
+                    let response = pin!(async {
+                        let response = call_app(&*app, request, &gate).await;
+                        write_response(response, &mut codec, &gate).await.is_ok()
+                    });
+                    gate.run(response).await
+                };
+                gate.close(is_complete)
+            })
+        }))
     }
 }
 
+/// The part of the valid head in `text` that actix-web gets.
+fn visible_head(text: &[u8], version: Version, owner: AppOwner) -> BytesMut {
+    let is_visible = |line: &[u8]| {
+        let has_name = |name: &str| {
+            line.get(name.len()) == Some(&b':') && same(&line[..name.len()], name.as_bytes())
+        };
+        match owner {
+            AppOwner::Node => has_name("host"),
+            AppOwner::Application => !HIDDEN_HEADERS.into_iter().any(has_name),
+        }
+    };
+
+    let mut visible = BytesMut::with_capacity(text.len().min(256));
+    let mut start = 0;
+    for end in memchr::memchr_iter(b'\n', &text[..text.len() - 2]) {
+        if start == 0 || is_visible(&text[start..=end]) {
+            visible.extend_from_slice(&text[start..=end]);
+        }
+        start = end + 1;
+    }
+
+    // Otherwise, actix-web would reject a POST of HTTP/1.0, and never announce keep-alive.
+    if version == Version::Http10 {
+        visible.extend_from_slice(b"Connection: keep-alive\r\nContent-Length: 0\r\n");
+    }
+    visible.extend_from_slice(b"\r\n");
+    visible
+}
+
 /// Calls the `App`, and tells the gate what its response means for the connection.
-async fn call_app<S, B>(app: Rc<S>, mut request: Request) -> Result<Response<GatedBody>, Infallible>
+async fn call_app<S, B>(app: &S, request: Request, gate: &Gate) -> Response<BoxBody>
 where
     S: Service<Request, Response = ServiceResponse<B>, Error = Error>,
     B: MessageBody + 'static,
 {
-    let gate = request.conn_data::<Rc<Gate>>();
-    let gate = Rc::clone(gate.expect("each dispatcher has a gate"));
-    gate.begin_request();
-    if gate.owner == AppOwner::Application {
-        payload::restore(&mut request, &gate);
-    }
-
     let called = match poll_fn(|cx| app.poll_ready(cx)).await {
         Ok(()) => app.call(request).await,
         Err(error) => Err(error),
@@ -135,7 +172,10 @@ where
         Err(error) => HttpResponse::from_error(error).into(),
     };
 
+    // actix-web reuses heads with their version, and `keep_alive` is false after one of HTTP/1.0.
     let head = response.head_mut();
+    head.version = ActixVersion::HTTP_11;
+
     let is_switched = head.status == StatusCode::SWITCHING_PROTOCOLS;
     let keep_alive = gate.start_response() && head.keep_alive() && !is_switched;
     gate.announce(keep_alive, is_switched);
@@ -144,32 +184,39 @@ where
     } else if !keep_alive {
         head.set_connection_type(ConnectionType::Close);
     }
-    Ok(response.map_body(|_, body| GatedBody { body, gate }))
+    response
 }
 
-/// A body that tells the gate when the dispatcher is done with it.
-struct GatedBody {
-    body: BoxBody,
-    gate: Rc<Gate>,
-}
+/// Encodes a response into the output of the gate's connection.
+async fn write_response(
+    response: Response<BoxBody>,
+    codec: &mut Codec,
+    gate: &Gate,
+) -> Result<(), Box<dyn std::error::Error>> {
+    let mut write = |message| {
+        let encoded = &mut *gate.worker.encoded.borrow_mut();
+        encoded.clear();
+        codec.encode(message, encoded)?;
 
-impl MessageBody for GatedBody {
-    type Error = <BoxBody as MessageBody>::Error;
+        let output = &mut gate.io.borrow_mut().output;
+        output.write(|out| out.extend_from_slice(encoded));
+        io::Result::Ok(())
+    };
 
-    fn size(&self) -> BodySize {
-        self.body.size()
+    let (head, mut body) = response.into_parts();
+    let size = body.size();
+    write(Message::Item((head, size)))?;
+    if matches!(size, BodySize::None | BodySize::Sized(0)) {
+        return Ok(());
     }
 
-    fn poll_next(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
-        Pin::new(&mut self.body).poll_next(cx)
+    while let Some(chunk) = poll_fn(|cx| Pin::new(&mut body).poll_next(cx)).await {
+        let mut chunk = chunk?;
+        while !chunk.is_empty() {
+            gate.room().await;
+            let piece = chunk.split_to(chunk.len().min(MAX_PIECE));
+            write(Message::Chunk(Some(piece)))?;
+        }
     }
-}
-
-impl Drop for GatedBody {
-    fn drop(&mut self) {
-        self.gate.end_response();
-    }
+    Ok(write(Message::Chunk(None))?)
 }

@@ -1,4 +1,4 @@
-//! Gives an application the parts of a request that the gate has kept from the dispatcher.
+//! Gives an application the parts of a request that actix-web's parser doesn't see.
 
 use std::io::ErrorKind;
 use std::rc::Rc;
@@ -9,7 +9,16 @@ use actix_web::http::header::{HeaderName, HeaderValue};
 use futures_util::stream::poll_fn;
 use troop_http::{BodyError, Framing};
 
-use crate::gate::{Gate, HIDDEN_HEADERS};
+use crate::gate::Gate;
+
+/// The headers that would make actix-web read a body or manage the connection.
+pub const HIDDEN_HEADERS: [&str; 5] = [
+    "connection",
+    "content-length",
+    "expect",
+    "transfer-encoding",
+    "upgrade",
+];
 
 /// Adds the hidden headers to `request`, and its body or the frames of its WebSocket.
 pub fn restore(request: &mut Request, gate: &Rc<Gate>) {

@@ -23,7 +23,7 @@ use crate::connection::ConnectionState;
 use crate::exchange::ActiveExchange;
 
 /// The most that is handed to actix-web at once, in bytes. The send timeout applies to each piece.
-const MAX_PIECE: usize = 16 * 1024;
+pub const MAX_PIECE: usize = 16 * 1024;
 
 /// The status and headers of a response. The builtin server's code writes them, so that both
 /// servers remove the same headers and choose the same framing.

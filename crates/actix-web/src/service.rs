@@ -20,7 +20,7 @@ use troop_proxy::workers::{WorkerParts, Workers};
 
 use crate::client::Client;
 use crate::connection::ConnectionHandle;
-use crate::gate::AppOwner;
+use crate::http1::AppOwner;
 use crate::worker::{WebWorker, WorkerGroup};
 use crate::{exchange, http1};
 

@@ -6,6 +6,7 @@ use std::rc::{Rc, Weak};
 use std::sync::{self, Arc};
 use std::task::{Poll, Waker};
 
+use bytes::BytesMut;
 use troop_proxy::engine::ProxyEngine;
 use troop_proxy::server::worker::WorkerState;
 use troop_proxy::server::{ClientLimits, Worker};
@@ -31,6 +32,8 @@ pub struct WebWorker {
     state: Rc<WorkerState>,
     /// A buffer for the headers of one message at a time.
     pub head_buffer: RefCell<Vec<u8>>,
+    /// A buffer for what actix-web encodes, until it is in the output of a connection.
+    pub encoded: RefCell<BytesMut>,
     pub header_names: RefCell<HeaderNames>,
     /// See [`WebWorker::end_turn`].
     turn: Cell<u64>,
@@ -43,6 +46,7 @@ impl WebWorker {
             engine: Rc::clone(&server.handler),
             state: Rc::clone(&server.shared),
             head_buffer: RefCell::default(),
+            encoded: RefCell::default(),
             header_names: RefCell::default(),
             turn: Cell::new(0),
             turn_counter: Cell::new(None),

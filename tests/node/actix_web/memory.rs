@@ -33,6 +33,29 @@ fn pipelines_take_at_most_twice_the_memory_of_the_builtin_server() {
 }
 
 #[test]
+fn requests_that_wait_take_at_most_twice_the_memory_of_the_builtin_server() {
+    let headers: String = (0..90).map(|n| format!("X-{n}: y\r\n")).collect();
+    let (upstream, requests) = Upstream::manual();
+
+    let [builtin, actix_web] = ["builtin", "actix-web"].map(|workers| {
+        let node = Node::with_route_to(&upstream, &[("proxy_workers", workers)]);
+        let open = |_| {
+            let mut client = node.proxy.connect();
+            client.send(format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n"));
+            [client, requests.recv().expect("the request")]
+        };
+
+        // These load the code, and let the workers reserve their memory.
+        let _first: Vec<_> = (0..CLIENTS).map(open).collect();
+        let before = node.resident();
+        let _waiting: Vec<_> = (0..20 * CLIENTS).map(open).collect();
+        node.resident() - before
+    });
+
+    assert!(actix_web <= 2 * builtin, "{actix_web} against {builtin}");
+}
+
+#[test]
 fn unfinished_headers_are_rejected_once_they_exceed_the_limit() {
     let node = Node::start(&[ACTIX_WEB]);
     let header = format!("X: {}\r\n", "x".repeat(1_000));

@@ -236,6 +236,21 @@ fn an_http_1_0_client_gets_no_chunks() {
 }
 
 #[test]
+fn an_http_1_0_client_does_not_end_the_connections_of_others() {
+    let upstream = Upstream::start("hello");
+    for_each_server(&upstream, &[("nginx_worker_processes", "1")], |node| {
+        let (mut old, mut other) = (node.proxy.connect(), node.proxy.connect());
+        for _ in 0..3 {
+            old.send("GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n");
+            assert_eq!(old.response().header("Connection"), Some("keep-alive"));
+
+            other.send(GET);
+            assert_ne!(other.response().header("Connection"), Some("close"));
+        }
+    });
+}
+
+#[test]
 fn a_refused_websocket_has_a_readable_response_and_opens_no_tunnel() {
     let (upstream, requests) = Upstream::manual();
     for_each_server(&upstream, &[], |node| {

@@ -9,8 +9,8 @@ use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::rc::Rc;
 
-use troop_http::Framing;
 use troop_http::request_head::RequestHead;
+use troop_http::{Framing, HttpError, Version};
 use troop_plugin::Exchange;
 
 use super::Http1Server;
@@ -20,14 +20,22 @@ use crate::handler::{ClientConnection, ExchangeEnd, RequestHandler};
 
 /// Serves requests whose headers are complete and valid.
 pub trait Http1Service {
-    /// The future must end once [`Http1Io::poll_disconnected`] is true.
-    fn serve(&self, request: CheckedRequest) -> Pin<Box<dyn Future<Output = ServiceOutcome>>>;
+    /// Parses the request line and the headers in `text`.
+    fn parse(&self, text: &[u8], version: Version) -> ParseOutcome;
+}
+
+/// What an [`Http1Service`] makes of a request's headers.
+pub enum ParseOutcome {
+    /// The function serves the request. Its future must end once [`Http1Io::poll_disconnected`] is
+    /// true.
+    Accepted(Box<dyn FnOnce(CheckedRequest) -> Pin<Box<dyn Future<Output = ServiceOutcome>>>>),
+    /// This server must serve the request.
+    Declined,
+    Rejected(HttpError),
 }
 
 /// A request for an [`Http1Service`].
 pub struct CheckedRequest {
-    /// The request line and headers, as they were received.
-    pub text: Vec<u8>,
     pub head: RequestHead,
     /// An exchange that hasn't begun. It has the parsed request and its body.
     pub exchange: Box<Exchange>,
@@ -39,16 +47,12 @@ pub struct CheckedRequest {
 }
 
 /// What an [`Http1Service`] has done with a request.
-pub enum ServiceOutcome {
-    /// Nothing, so this server must serve it.
-    Declined(Box<Exchange>),
-    Served {
-        /// The exchange, if one has begun. Its log phase has yet to run.
-        exchange: Option<(Box<Exchange>, ExchangeEnd)>,
-        /// Whether the whole response has been written to the connection's output.
-        is_complete: bool,
-        keep_alive: bool,
-    },
+pub struct ServiceOutcome {
+    /// The exchange, if one has begun. Its log phase has yet to run.
+    pub exchange: Option<(Box<Exchange>, ExchangeEnd)>,
+    /// Whether the whole response has been written to the connection's output.
+    pub is_complete: bool,
+    pub keep_alive: bool,
 }
 
 impl<H: RequestHandler> Http1Server<'_, H> {
@@ -60,10 +64,22 @@ impl<H: RequestHandler> Http1Server<'_, H> {
         head: RequestHead,
         mut exchange: Box<Exchange>,
     ) -> ControlFlow<bool, Box<Exchange>> {
-        let text = self.io.borrow().input[..head.len].to_vec();
+        let version = exchange.request.version;
+        let parsed = service.parse(&self.io.borrow().input[..head.len], version);
+        let serve = match parsed {
+            ParseOutcome::Accepted(serve) => serve,
+            ParseOutcome::Declined => {
+                self.take_body(&head, &mut exchange.request);
+                return ControlFlow::Continue(exchange);
+            }
+            ParseOutcome::Rejected(rejection) => {
+                out_of_line(|| self.reject(rejection)).await;
+                return ControlFlow::Break(false);
+            }
+        };
+
         self.take_body(&head, &mut exchange.request);
         let request = CheckedRequest {
-            text,
             head,
             exchange,
             io: Rc::clone(&self.io),
@@ -71,25 +87,15 @@ impl<H: RequestHandler> Http1Server<'_, H> {
             may_keep_alive: self.may_keep_alive(),
         };
 
-        let goes_on = match service.serve(request).await {
-            ServiceOutcome::Declined(exchange) => return ControlFlow::Continue(exchange),
-            ServiceOutcome::Served {
-                exchange: Some((exchange, end)),
-                is_complete: true,
-                keep_alive,
-            } => self.send_rest(exchange, end, keep_alive).await,
-            ServiceOutcome::Served {
-                exchange: Some((exchange, end)),
-                ..
-            } => {
+        let outcome = serve(request).await;
+        let (is_complete, keep_alive) = (outcome.is_complete, outcome.keep_alive);
+        let goes_on = match outcome.exchange {
+            Some((exchange, end)) if is_complete => self.send_rest(exchange, end, keep_alive).await,
+            Some((exchange, end)) => {
                 self.abort(exchange, end);
                 false
             }
-            ServiceOutcome::Served {
-                exchange: None,
-                is_complete,
-                keep_alive,
-            } => {
+            None => {
                 let sent = poll_fn(|cx| self.io.borrow_mut().poll_send(cx));
                 is_complete && sent.await.is_ok() && keep_alive
             }
