@@ -18,8 +18,8 @@ pub(super) const DEFAULTS: &[ChangedDefault] = &[
     ChangedDefault {
         name: "unpriced-models",
         behavior: "Under a budget of cost, requests to a model without prices get 500.",
-        step: "Set input_cost and output_cost, even to 0, for each model that `troop config lint` \
-            reports as unpriced-model.",
+        step: "Set input_cost and output_cost for each model that `troop config lint` reports as \
+            unpriced-model. Give a free model a tiny price, and 0 after the upgrade.",
         affected: |gateway| {
             gateway.plugins_where(&["ai-rate-limiting-advanced"], |plugin| {
                 properties(&plugin.name).limits_cost(&plugin.config)

@@ -29,7 +29,7 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
         }
         let mut alert = round.open(AlertRule::Redis, AlertEntity::node(node));
         alert.message = format!("{} {}", node.name, problems.join(" and "));
-        let effect = "rate limits that use it may not be enforced, and other plugins may fail";
+        let effect = "each node counts its rate limits by itself, and other plugins may fail";
         let servers: BTreeSet<&String> = missing.iter().chain(failing.keys()).collect();
         let plugins = Vec::from_iter(redis_plugins(&round.catalog, &servers));
         alert.detail = Some(match plugins.is_empty() {

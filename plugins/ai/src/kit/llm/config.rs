@@ -158,10 +158,10 @@ pub struct LlmOptions {
     /// ask for fewer.
     pub max_tokens: Option<i64>,
     /// Cost of a million tokens in requests, for statistics and budgets.
-    #[field(gt(0.0))]
+    #[field(between_numbers(0.0, 1e12))]
     pub input_cost: Option<f64>,
     /// Cost of a million tokens in responses, for statistics and budgets.
-    #[field(gt(0.0))]
+    #[field(between_numbers(0.0, 1e12))]
     pub output_cost: Option<f64>,
     /// Cost of a million tokens that are read from the provider's cache. Unset: `input_cost`.
     #[field(extension, between_numbers(0.0, 1e12))]
