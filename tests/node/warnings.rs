@@ -98,6 +98,7 @@ fn the_name_of_a_variable_is_no_secret() {
     for (key, is_valid) in [
         ("${API_KEY}", false),
         ("$API_KEY", false),
+        ("${API_KEY:-changeme}", false),
         ("$PASSW0RD", true),
     ] {
         let consumer = json!({"username": "a", "keyauth_credentials": [{"key": key}]});

@@ -55,7 +55,10 @@ fn find_secret_names(path: &str, value: &Value, hidden: &Value, errors: &mut Vio
             }
         }
         Value::String(text) if value != hidden => {
-            let name = text.trim_matches(['$', '{', '}', '(', ')']);
+            // `${NAME:-default}` is as public as `${NAME}`.
+            let variable = text.split(':').next().filter(|_| text.ends_with('}'));
+            let name = variable.unwrap_or(text);
+            let name = name.trim_matches(['$', '{', '}', '(', ')']);
             if names(value).contains(name) {
                 let problem = format!(
                     "is only the name of the variable {name}, which Troop doesn't replace; fill \
