@@ -1,7 +1,7 @@
 //! A route that needs a credential doesn't start to share its requests with one that needs none.
 
 use serde_json::{Value, json};
-use support::{Node, Upstream};
+use support::{Folder, Node, Upstream};
 
 fn weight(weight: u32) -> Value {
     json!({"tags": [format!("troop:weight={weight}")]})
@@ -74,4 +74,42 @@ fn a_canary_needs_authentication_on_both_routes() {
     let optional = json!({"name": "key-auth", "config": {"anonymous": "guest"}});
     admin.add("/routes/new/plugins", optional);
     admin.add("/routes/new/plugins", canary);
+}
+
+/// Syncs two routes with the same conditions, which have these plugins. `None` omits a route.
+fn sync(node: &Node, plugins: [Option<Value>; 2], flags: &[&str]) -> Result<(), String> {
+    let routes = ["old", "new"].into_iter().zip(plugins);
+    let routes = routes.filter_map(|(name, plugins)| {
+        Some(json!({"name": name, "paths": ["/"], "plugins": plugins?}))
+    });
+    let service = json!({"name": "s", "host": "a.test", "routes": Vec::from_iter(routes)});
+    let document = json!({"_format_version": "3.0", "services": [service]});
+
+    let folder = Folder::create();
+    let file = folder.write("kong.json", document.to_string());
+    let done = node.run(&[&["config", "sync", &file], flags].concat());
+    if done.success {
+        Ok(())
+    } else {
+        Err(done.stderr)
+    }
+}
+
+#[test]
+fn a_sync_is_judged_by_its_result_and_can_be_forced() {
+    let canary = || Some(json!([{"name": "canary", "config": {"percentage": 10}}]));
+    let key_auth = || Some(json!([{"name": "key-auth"}]));
+    let plain = || Some(json!([]));
+    let node = Node::start(&[]);
+
+    // These abort a release, finish it, and delete everything.
+    for result in [[plain(), None], [None, plain()], [None, None]] {
+        sync(&node, [None, None], &[]).expect("no routes");
+        sync(&node, [plain(), canary()], &[]).expect("a release");
+        sync(&node, result, &[]).expect("its end");
+    }
+
+    let refusal = sync(&node, [key_auth(), canary()], &[]).expect_err("an open split");
+    assert!(refusal.contains("--force"), "{refusal}");
+    sync(&node, [key_auth(), canary()], &["--force"]).expect("a forced split");
 }

@@ -215,13 +215,13 @@ fn check_splits(before: &Catalog, plan: &Plan) -> Result<(), WriteError> {
         let [guarded, open] = routes.map(name);
         format!(
             "route '{open}' has no authentication, and would get requests of route '{guarded}', \
-             which needs a credential; protect it first, or add ?force=1"
+             which needs a credential; protect it first, or add ?force=1 (--force)"
         )
     } else if let Some(routes) = ended_releases::find(before, plan) {
         let [new, stable] = routes.map(name);
         format!(
             "without its canary, route '{new}' could get all requests of route '{stable}'; delete \
-             one of the routes first, disable the plugin instead, or add ?force=1"
+             one of the routes first, disable the plugin instead, or add ?force=1 (--force)"
         )
     } else {
         return Ok(());

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
 
-use crate::sync::{DumpCommand, SyncOptions};
+use crate::sync::{ApplyOptions, DumpCommand, SyncOptions};
 
 /// A Kong-compatible API gateway that clusters without a database.
 #[derive(Debug, Parser)]
@@ -523,10 +523,8 @@ pub enum ConfigCommand {
         /// Only show what would change.
         #[arg(long)]
         dry_run: bool,
-        /// Make several smaller changes if one is too large for the node. An error can leave
-        /// some of them in effect.
-        #[arg(long)]
-        in_parts: bool,
+        #[command(flatten)]
+        apply: ApplyOptions,
         #[command(flatten)]
         options: Box<SyncOptions>,
     },

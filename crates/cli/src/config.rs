@@ -61,9 +61,9 @@ pub fn run(command: &ConfigCommand, name: Program) -> CommandResult {
         } => sync::diff(options, against, *non_zero_exit_code, name),
         ConfigCommand::Sync {
             dry_run,
-            in_parts,
+            apply,
             options,
-        } => sync::sync(options, *dry_run, *in_parts, name),
+        } => sync::sync(options, *dry_run, *apply, name),
         ConfigCommand::Lint(options) => lint::run(options, name),
         ConfigCommand::Schema { location } => super::file_schema::run(location),
         ConfigCommand::Openapi2mcp(options) => super::openapi2mcp::run(options),

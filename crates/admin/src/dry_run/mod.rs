@@ -23,7 +23,7 @@ use troop_authority::{
 };
 use troop_catalog::history::{ChangedRow, same};
 use troop_catalog::{
-    Catalog, Change, Edit, Plan, Row, RowKey, Schemas, WriteError, Written, is_access_control,
+    Catalog, Change, Edit, Row, RowKey, Schemas, WriteError, Written, is_access_control,
 };
 use troop_declarative::match_existing::label;
 use troop_plugin::entities::ENTITIES;
@@ -49,14 +49,20 @@ pub struct DraftNode {
     authority: Arc<DraftAuthority>,
 }
 
-type Planner = fn(&Schemas, &Catalog, Change) -> Result<Plan, WriteError>;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DraftKind {
+    /// Between two steps of a batch, plugins may lack their secrets, and splits may be unsafe.
+    /// Both are checked when the result is written.
+    Batch,
+    DryRun,
+}
 
 /// Makes changes in the draft only.
 struct DraftAuthority {
     before: Arc<Catalog>,
     catalog: Arc<ArcSwap<Catalog>>,
     schemas: Schemas,
-    plan: Planner,
+    kind: DraftKind,
     peers: Arc<dyn Peers>,
     edited: Mutex<EditedRows>,
     missing: Mutex<Vec<(&'static EntitySchema, RowKey)>>,
@@ -74,7 +80,7 @@ impl Authority for DraftAuthority {
     async fn decide(
         &self,
         change: Change,
-        origin: ChangeOrigin,
+        mut origin: ChangeOrigin,
         _: WriteConcern,
     ) -> Result<(Written, Option<WriteReceipt>), WriteError> {
         if let Change::Delete { entity, key, .. } = &change
@@ -90,11 +96,19 @@ impl Authority for DraftAuthority {
         {
             self.missing.lock().push((*entity, key.clone()));
         }
-        let (schemas, plan) = (self.schemas.clone(), self.plan);
+
+        let (schemas, kind) = (self.schemas.clone(), self.kind);
+        origin.refuses_unsafe_splits &= kind == DraftKind::DryRun;
         let planned = validate_limited(
             self.catalog.load_full(),
             &self.schemas,
-            move |catalog, _| origin.permit(catalog, plan(&schemas, catalog, change)?),
+            move |catalog, _| {
+                let plan = match kind {
+                    DraftKind::Batch => catalog.plan(change, &schemas.context()),
+                    DraftKind::DryRun => schemas.plan_offline(catalog, change),
+                };
+                origin.permit(catalog, plan?)
+            },
         );
         let plan = planned.await?;
         let written = plan.written();
@@ -111,14 +125,14 @@ impl Authority for DraftAuthority {
 
 impl DraftNode {
     /// Starts with the node's current configuration.
-    fn new(context: &AdminContext, schemas: &Schemas, plan: Planner) -> Self {
+    fn new(context: &AdminContext, schemas: &Schemas, kind: DraftKind) -> Self {
         let before = context.catalog.load_full();
         let catalog = Arc::new(ArcSwap::new(Arc::clone(&before)));
         let authority = Arc::new(DraftAuthority {
             before,
             catalog: Arc::clone(&catalog),
             schemas: schemas.clone(),
-            plan,
+            kind,
             peers: Arc::clone(&context.peers),
             edited: Mutex::default(),
             missing: Mutex::default(),
@@ -140,12 +154,9 @@ impl DraftNode {
         }
     }
 
-    /// For the steps of a batch. Plugins may lack their secrets between two steps: these are
-    /// checked when the result is written.
+    /// For the steps of a batch.
     pub fn for_batch(context: &AdminContext, schemas: &Schemas) -> Self {
-        Self::new(context, schemas, |schemas, catalog, change| {
-            catalog.plan(change, &schemas.context())
-        })
+        Self::new(context, schemas, DraftKind::Batch)
     }
 
     /// For what is only tried. Also accepts changes that a node without a database rejects.
@@ -153,7 +164,7 @@ impl DraftNode {
         let (catalog, authority) = (Arc::clone(&context.catalog), Arc::clone(&context.authority));
         let mut context = context.with_catalog(catalog, authority);
         context.options.dbless = false;
-        Self::new(&context, schemas, Schemas::plan_offline)
+        Self::new(&context, schemas, DraftKind::DryRun)
     }
 
     /// The entities that deletions haven't found.

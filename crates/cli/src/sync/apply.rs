@@ -13,6 +13,7 @@ use troop_runtime::services::printable::one_line;
 
 use super::ConfiguredNode;
 use super::files::StateFile;
+use super::options::ApplyOptions;
 use super::parts::SyncPosition;
 use super::progress::Progress;
 use super::requests::{ApplyRequest, requests};
@@ -40,8 +41,9 @@ pub fn differences(
     found: &[RowDifference],
     file: &StateFile,
     state: &ConfiguredNode,
-    in_parts: bool,
+    options: ApplyOptions,
 ) -> anyhow::Result<Option<String>> {
+    let in_parts = options.in_parts;
     let requests = requests(found, file, &state.catalog, state.router_flavor, in_parts);
     if !state.has_batch && requests.iter().any(|(_, request)| request.has_hash) {
         return fail(
@@ -57,7 +59,7 @@ pub fn differences(
     };
     let (mut done, all) = (0, requests.len());
     while let Some(batch) = pending.pop() {
-        if let Err(error) = send(batch, state) {
+        if let Err(error) = send(batch, state, options) {
             if let ApplyError::TooLarge(_) = error
                 && let Some((first, second)) = split(batch)
             {
@@ -108,7 +110,11 @@ fn split(batch: &RequestBatch) -> Option<(&RequestBatch, &RequestBatch)> {
     best.map(|at| batch.split_at(at))
 }
 
-fn send(batch: &RequestBatch, state: &ConfiguredNode) -> Result<(), ApplyError> {
+fn send(
+    batch: &RequestBatch,
+    state: &ConfiguredNode,
+    options: ApplyOptions,
+) -> Result<(), ApplyError> {
     if let ([(_, request)], false) = (batch, state.has_batch) {
         let text = match &request.body {
             Value::Null => String::new(),
@@ -130,7 +136,8 @@ fn send(batch: &RequestBatch, state: &ConfiguredNode) -> Result<(), ApplyError> 
     if batch.iter().any(|(_, request)| request.has_hash) {
         body["transform"] = false.into();
     }
-    let response = call(state, "POST", "/batch", &body.to_string())?;
+    let path = format!("/batch{}", options.query());
+    let response = call(state, "POST", &path, &body.to_string())?;
     let Err(error) = response.json("POST /batch") else {
         return Ok(());
     };
@@ -200,7 +207,11 @@ pub fn configuration_tag(connection: &NodeConnection) -> anyhow::Result<Option<S
 
 /// Replaces the whole configuration of a node without a database. Entities that don't belong to the
 /// file stay. Returns false and changes nothing if the configuration has changed since it was read.
-pub fn replace(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<bool> {
+pub fn replace(
+    file: &StateFile,
+    state: &ConfiguredNode,
+    options: ApplyOptions,
+) -> anyhow::Result<bool> {
     let owned = Ownership { tags: &file.tags };
     let wanted: HashSet<_> = file
         .rows
@@ -233,7 +244,8 @@ pub fn replace(file: &StateFile, state: &ConfiguredNode) -> anyhow::Result<bool>
     let text = troop_declarative::export_with_ttls(others.chain(&own), has_ttl);
     let body = json!({"config": text}).to_string();
     let (connection, tag) = (&state.connection, state.tag.as_deref());
-    let response = connection.call_if_match("POST", "/config", tag, &body)?;
+    let path = format!("/config{}", options.query());
+    let response = connection.call_if_match("POST", &path, tag, &body)?;
     if response.status == 412 {
         return Ok(false);
     }

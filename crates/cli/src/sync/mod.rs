@@ -41,7 +41,7 @@ use super::{
 use changes::{Comparison, EntityChange};
 pub use files::StateDocument;
 use files::StateFile;
-pub use options::{DumpCommand, SyncOptions};
+pub use options::{ApplyOptions, DumpCommand, SyncOptions};
 use progress::Progress;
 use report::SyncReport;
 
@@ -344,7 +344,12 @@ fn diff_files(options: &SyncOptions, against: &[PathBuf]) -> anyhow::Result<Sync
     })
 }
 
-pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program) -> CommandResult {
+pub fn sync(
+    options: &SyncOptions,
+    dry_run: bool,
+    how: ApplyOptions,
+    name: Program,
+) -> CommandResult {
     let read = || ConfiguredNode::read_for(&options.node, name, !dry_run);
     let mut state = read()?;
     let document = StateDocument::read(&options.files(), options)?;
@@ -365,7 +370,7 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
             return Ok(ExitCode::SUCCESS);
         }
         if !state.dbless {
-            let Some(reason) = apply::differences(&found, &file, &state, in_parts)? else {
+            let Some(reason) = apply::differences(&found, &file, &state, how)? else {
                 break report;
             };
             // the node may have rejected them because of a change since it was read
@@ -373,7 +378,7 @@ pub fn sync(options: &SyncOptions, dry_run: bool, in_parts: bool, name: Program)
                 Ok(now) if attempt < MAX_ATTEMPTS && !now.has_same_rows(&state) => state = now,
                 _ => return fail(format!("nothing was changed: {reason}")),
             }
-        } else if apply::replace(&file, &state)? {
+        } else if apply::replace(&file, &state, how)? {
             break report;
         } else if attempt < MAX_ATTEMPTS {
             state = read()?;

@@ -85,3 +85,22 @@ fn selected_tag(text: &str) -> Result<String, &'static str> {
     }
     Ok(text.to_owned())
 }
+
+/// Options of `config sync` alone.
+#[derive(Clone, Copy, Debug, ClapArgs)]
+pub struct ApplyOptions {
+    /// Make several smaller changes if one is too large for the node. An error can leave some of
+    /// them in effect.
+    #[arg(long)]
+    pub in_parts: bool,
+    /// Accept a split or a canary that the node rejects as unsafe.
+    #[arg(long)]
+    force: bool,
+}
+
+impl ApplyOptions {
+    /// The query of the request that makes the changes.
+    pub fn query(self) -> &'static str {
+        if self.force { "?force=1" } else { "" }
+    }
+}

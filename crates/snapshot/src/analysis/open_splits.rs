@@ -13,8 +13,8 @@ use crate::analysis::access_change::is_enabled;
 use crate::analysis::access_model::AccessModel;
 use crate::weighted_routes::{SplitKey, has_weight, weight_of};
 
-/// A route that has needed a credential, and a route without any authentication that starts to get
-/// some of its requests.
+/// A route that needs a credential, and a route without any authentication that starts to get some
+/// of its requests. It doesn't count if those requests were let in before.
 pub fn find<'a>(before: &Catalog, plan: &'a Plan) -> Option<[&'a Arc<Row>; 2]> {
     let after = &plan.next;
     let edits = plan.edits.iter();
@@ -37,16 +37,18 @@ pub fn find<'a>(before: &Catalog, plan: &'a Plan) -> Option<[&'a Arc<Row>; 2]> {
         if guards.is_open() {
             open.push((key, row));
         } else if guards.needs_credential()
-            && former.is_some_and(|former| old.guards(former).needs_credential())
+            && former.is_none_or(|former| old.guards(former).needs_credential())
         {
             guarded.push((key, row));
         }
     }
 
+    let is_new = |row: &Row| before.get("routes", &row.id).is_none();
     for (key, from) in guarded {
         for (_, to) in open.iter().filter(|(other, _)| *other == key) {
             let pair = [from, *to];
-            if passes_requests(pair, after) && !passes_requests(pair, before) {
+            let was_let_in = passes_requests(pair, before) || (is_new(from) && !is_new(to));
+            if passes_requests(pair, after) && !was_let_in {
                 return Some(pair);
             }
         }
