@@ -88,7 +88,7 @@ def test_openai_gets_no_option_that_its_model_lacks(new_route: NewRoute, new_pro
     route = new_route({"ai-proxy": provider.target(name="gpt-4o", top_k=5)})
     assert route.ask(model="gpt-4o") == "Hello, world"
     response = send_message(route, model="gpt-4o", top_k=3, output_config={"effort": "high"})
-    assert response.headers[OMITTED] == "output_config.effort, top_k"
+    assert response.headers[OMITTED] == "top_k, output_config.effort"
 
 
 def test_an_error_names_the_field_of_the_client(new_route: NewRoute, new_provider: NewProvider) -> None:
