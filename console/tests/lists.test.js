@@ -58,7 +58,7 @@ test("selected routes get a tag together, after a preview, and it can be undone"
 
 test("a plugin is added to all selected services, or to none", async () => {
   const page = await open(browser, node, "/services");
-  await select(page, ["payments", "checkout", "suggest"]);
+  await select(page, ["payments", "suggest"]);
   await page.getByRole("button", { name: "Also select the service search" }).click();
   await page.getByRole("link", { name: "Add plugin" }).click();
   await page.getByRole("heading", { name: "Add plugin to 2 services" }).waitFor();
@@ -406,5 +406,34 @@ test("lists that the gateway searches count hidden rows too", async () => {
   await page.getByRole("searchbox").fill("south");
   await page.getByText("1 is not in this view").waitFor();
   assert.equal(await page.getByRole("checkbox", { name: "Select all" }).isChecked(), false);
+  await close(page);
+});
+
+test("a service is ticked with its routes, and the preview lists all that is deleted", async (t) => {
+  const own = await start();
+  t.after(() => own.stop());
+  await own.add("/services", { name: "wiki", host: "wiki.test" });
+  const names = Array.from({ length: 25 }, (_, at) => `page-${at + 10}`);
+  const routes = names.map((name) => ({ name, paths: [`/${name}`] }));
+  await own.addAll("/services/wiki/routes", routes);
+
+  const page = await open(browser, own, "/services");
+  await page.getByRole("checkbox", { name: "Select wiki" }).check();
+  await page.getByText("1 service and 25 routes selected").waitFor();
+  await page.getByRole("checkbox", { name: "Select page-10" }).uncheck();
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await page.getByText("24 routes deleted").waitFor();
+  const listed = (await page.locator("dialog .preview p").allInnerTexts()).map((text) =>
+    text.trim(),
+  );
+  assert.deepEqual(
+    listed,
+    names.slice(1).map((name) => `Route ${name}`),
+  );
+
+  await page.getByRole("button", { name: "Delete 24 entities" }).click();
+  await page.getByText("Deleted 24 routes").waitFor();
+  const left = (await own.get("/services/wiki/routes")).data.map(({ name }) => name);
+  assert.deepEqual(left, ["page-10"]);
   await close(page);
 });

@@ -159,6 +159,7 @@
   }
 
   const byId = $derived(new Map(services.map((service) => [service.id, service])));
+  const byService = $derived(Map.groupBy(routes, (route) => idOf(route.service)));
   const hasDetails = $derived(routes.every((route) => "details" in route));
   const views = $derived(VIEWS.filter(([name]) => hasDetails || !DETAILED.includes(name)));
   /** In place of details. Routes that aren't served have none. */
@@ -328,7 +329,6 @@
 
   /** The services that aren't selected, although all of their routes are. */
   const owners = $derived.by(() => {
-    const byService = Map.groupBy(routes, (route) => idOf(route.service));
     const isCovered = (id: string) => byService.get(id)?.every((route) => selection.has(route.id));
     return services.filter(({ id }) => !selection.has(id) && isCovered(id));
   });
@@ -530,7 +530,10 @@
           </tr>
         {:else}
           <tr class={["group", { picked: service && selection.has(service.id) }]} data-row>
-            {#if service}<Pick path="services" row={service} />{:else}<td class="pick"></td>{/if}
+            {#if service}
+              {const parts = $derived(asRows("routes", byService.get(service.id) ?? []))}
+              <Pick path="services" row={service} {parts} />
+            {:else}<td class="pick"></td>{/if}
             <td colspan={columns}>
               <span class="row">
                 <button

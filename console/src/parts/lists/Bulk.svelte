@@ -45,8 +45,6 @@
     delete: ["Delete", "Deleted"],
   };
   const SCOPES = ["services", "routes", "consumers", "consumer_groups"];
-  /** How many changes are shown in full. */
-  const SHOWN = 20;
 
   let dialog: HTMLDialogElement;
   let action = $state<Action>("tag");
@@ -89,6 +87,10 @@
     );
     return capitalized(texts.join(", "));
   });
+
+  function titleOf(row: ChangedRow): string {
+    return `${capitalized(noun(row.entity))} ${labelOf(row)} ${row.place ?? ""}`;
+  }
 
   /** The fields that differ, before and after. */
   function difference({ before, after }: ChangedRow): [string, string] {
@@ -290,18 +292,17 @@
       {/if}
       {#each effects as effect}<p class="note warn">{effect}</p>{/each}
       <div class="preview">
-        {#each affected.slice(0, SHOWN) as row (row.id)}
-          {const title = $derived(
-            `${capitalized(noun(row.entity))} ${labelOf(row)} ${row.place ?? ""}`,
-          )}
-          {#if row.action !== "updated"}<p class="cut">{title}</p>
+        {#each affected.toSorted((a, b) => titleOf(a).localeCompare(titleOf(b))) as row (row.id)}
+          {#if row.action !== "updated"}<p class="cut">{titleOf(row)}</p>
           {:else}
             {const [before, after] = $derived(difference(row))}
-            <h3 class="cut">{title}</h3>
+            <h3 class="cut">{titleOf(row)}</h3>
             <Diff {before} {after} />
           {/if}
         {/each}
-        {#if total > SHOWN}<p class="dim">and {count(total - SHOWN, "other")}</p>{/if}
+        {#if total > affected.length}<p class="dim">
+            and {count(total - affected.length, "other")}
+          </p>{/if}
       </div>
     {:else if isReady && (tags || !isTagging)}
       <p class="mid" role="status">Nothing would change</p>
