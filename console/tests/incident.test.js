@@ -637,6 +637,21 @@ test("a node that hangs is named when its request is looked up", async (t) => {
   await close(page);
 });
 
+test("the lookup of a request doesn't flood the node while another one is down", async (t) => {
+  const nodes = await Promise.all((await cluster(t, 2)).map((begin) => begin()));
+  await Promise.all(nodes.map((node) => ready(node)));
+  nodes[1].kill();
+  const path = `/requests/${"0".repeat(32)}`;
+  const page = await open(browser, nodes[0], path);
+  await page.getByRole("heading", { name: "gw-2 didn't respond" }).waitFor();
+
+  let lookups = 0;
+  page.on("request", (request) => (lookups += Number(request.url().endsWith(path))));
+  await pause(3_000);
+  assert.ok(lookups < 5, `${lookups} lookups`);
+  await close(page);
+});
+
 test("the command of Add node joins a cluster that has a name", async (t) => {
   const KONG_CLUSTER_NAME = "shop/floor";
   const first = await (await cluster(t, 1, { KONG_CLUSTER_NAME }))[0]();

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { untrack } from "svelte";
   import { apiPath, get, type ApiError } from "../api.svelte";
   import { capitalized, dayOf, duration, joined, timeOfDay, utc } from "../format";
   import { pageOf } from "../kinds";
@@ -26,13 +27,14 @@
   let missing: string[] = $state.raw([]);
 
   keepFresh(async () => {
-    if (request || (isGone && !missing.length)) return;
+    // A load that depended on its own result would start the next one at once.
+    if (untrack(() => request || (isGone && !missing.length))) return;
     await get<RecentRequest>(apiPath`/requests/${id}`).then(
       (found) => ([request, error] = [found, ""]),
       ({ message, status, body }: ApiError) =>
         ([error, isGone, missing] = [message, status === 404, body.missing_nodes ?? []]),
     );
-  });
+  }, 5);
 
   /** The scheme of the request's URL, which is `grpc` or `grpcs` for a call. */
   const scheme = $derived(
