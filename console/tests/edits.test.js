@@ -215,6 +215,8 @@ test("forms warn of a path that is taken, and reject one with a query", async ()
   await node.add("/routes", { name: "letterbox", paths: ["/letters"], methods: ["POST"] });
   await page.locator("[id='entity.paths-0']").fill("/letters");
   await page.getByText("Shares its path with the route letterbox").waitFor();
+  await page.locator("[id='entity.paths-0']").fill("/x?y=1");
+  await page.getByText("No request matches this").waitFor();
   await page.getByRole("button", { name: "Discard" }).click();
 
   await page.goto(`${node.console}/new`);

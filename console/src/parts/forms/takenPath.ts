@@ -43,6 +43,8 @@ export async function rivalOf(match: Match): Promise<Route | undefined> {
 /** Warnings about the routes that get the same requests, or some of them. */
 export async function pathWarnings(match: Match): Promise<string[]> {
   const { path, hosts } = match;
+  if (/[?#]/.test(path)) return ["No request matches this, as a path ends before ? or #"];
+
   const [rival, similar] = await Promise.all([
     rivalOf(match),
     all<Route>(apiPath`/routes?q=${path}`),
