@@ -38,7 +38,7 @@
   import Status from "./parts/common/Status.svelte";
   import Verbatim from "./parts/common/Verbatim.svelte";
   import { pending } from "./pending.svelte";
-  import { hides } from "./roles";
+  import { hides, seesPart } from "./roles";
   import { isEdited, place, startRouter, to } from "./router.svelte";
   import { availablePlugins } from "./schema";
   import {
@@ -72,7 +72,7 @@
     ["requests", "Requests", "requests"],
     ["changes", "Changes", "changes"],
     ["cluster", isClustered ? "Cluster" : "Node", "cluster"],
-    ...(hides("rbac_users") ? [] : [["users", "Users & roles", "users"] as Section]),
+    ...(seesPart("rbac_users") ? [] : [["users", "Users & roles", "users"] as Section]),
     ...(onlyAudits ? [["audit", "Audit log", "users"] as Section] : []),
   ]);
   /** Pages that start afresh with each visit. They read the query only when they open. */

@@ -59,6 +59,10 @@ export function needs(action: Action, path: string): Attachment<HTMLElement> {
   return (element) => blocked(restriction(action, path))(element);
 }
 
+/** Like `needs`, for what concerns all entities or a whole node. */
+export const needsAllRows: Attachment<HTMLElement> = (element) =>
+  blocked(seesPart() ? "This needs a role that includes all entities" : "")(element);
+
 /** Like `needs`, for a file of the whole configuration. Importing a part would delete the rest. */
 export const needsWholeConfig: Attachment<HTMLElement> = (element) => {
   const hidden = connection.hidden.filter((name) => !name.startsWith("rbac_"));

@@ -103,6 +103,7 @@ for (const [name, { sees }] of Object.entries(USERS)) {
 
     if (name === "viewer") {
       assert.equal(await revert.getAttribute("aria-disabled"), "true");
+      await call("PATCH", "/services/shop-api", { port: server.address().port });
     } else {
       await revert.click();
       await page
@@ -220,6 +221,53 @@ test("a team reverts its part of a batch that has changed two teams", async () =
   await close(page);
 });
 
+test("a team learns how to revert several of its entities in a batch of two teams", async () => {
+  const requests = ["/services/shop-api", "/routes/shop-route", "/services/bank-api"].map(
+    (path) => ({
+      method: "PATCH",
+      path,
+      body: path.startsWith("/routes") ? { regex_priority: 3 } : { retries: 3 },
+    }),
+  );
+  assert.ok((await call("POST", "/batch", { requests })).ok);
+  const [{ id }] = (await (await call("GET", "/changes")).json()).data;
+
+  const page = await openAs("team", `/changes/${id}`);
+  await page.getByRole("button", { name: "Revert change" }).click();
+  await page.getByText("use Revert next to each of them").waitFor();
+  await page.keyboard.press("Escape");
+  await page.getByRole("button", { name: "Revert only service shop-api" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Revert", exact: true }).click();
+  await page.locator(".toast", { hasText: "Reverted" }).waitFor();
+  assert.equal((await (await call("GET", "/services/shop-api")).json()).retries, 5);
+  await close(page);
+});
+
+test("a team gets no controls for users, roles, nodes and past configurations", async () => {
+  const page = await openAs("team", "/changes");
+  for (const [path, name] of [
+    ["/changes", "View the configuration before this"],
+    ["/cluster", "Drain"],
+    ["/users", "New user"],
+    ["/roles", "New team role"],
+  ]) {
+    await page.locator(".foot", { hasText: "shop" }).waitFor();
+    await page.goto(node.console + path);
+    await page.getByRole("button", { name, disabled: true }).waitFor();
+  }
+  assert.equal(await page.getByRole("link", { name: "Users & roles" }).count(), 0);
+  await close(page);
+});
+
+test("on a phone, the names and roles of users can be read", async () => {
+  const page = await openAs("root", "/users?q=team-and-viewer");
+  await page.setViewportSize({ width: 390, height: 800 });
+  const isCut = (element) => element.scrollWidth > element.clientWidth;
+  assert.equal(await page.locator("tbody b").evaluate(isCut), false);
+  assert.ok((await page.locator("tbody td.flex").boundingBox()).width > 100);
+  await close(page);
+});
+
 test("an expired token is shown and replaced, and a new role needs no reload", async () => {
   await add("/rbac/users", { name: "late", roles: "viewer", user_token: tokenOf("late") });
   const own = await openAs("late", "/");
@@ -266,7 +314,9 @@ test("a team takes its route out of service, and brings it back", async () => {
     await page.getByRole("button", { name: action, exact: true }).click();
     await page.getByRole("button", { name: `${action} 1 route` }).click();
     await page.getByText(`${action}d 1 route`).waitFor();
-    await page.getByRole("row", { name: new RegExp(`${action}d shop-route`, "i") }).waitFor();
+    // An enabled route can still be marked as failing.
+    const state = action === "Disable" ? "visible" : "detached";
+    await page.getByRole("row", { name: /disabled shop-route/i }).waitFor({ state });
 
     node.kill();
     await node.restart();

@@ -20,7 +20,7 @@
   import Icon from "../parts/common/Icon.svelte";
   import Impact from "../parts/history/Impact.svelte";
   import { downloadTable } from "../parts/lists/export";
-  import { blocked } from "../roles";
+  import { needsAllRows } from "../roles";
   import PastConfig from "../parts/history/PastConfig.svelte";
   import Revert from "../parts/history/Revert.svelte";
   import Status from "../parts/common/Status.svelte";
@@ -296,9 +296,7 @@
     type="button"
     class="btn"
     onclick={() => past.open(Math.max((gatewayTime() - 3_600) * 1000, Date.parse(since) || 0))}
-    {@attach blocked(
-      connection.includesAllRows ? "" : "This needs a role that includes all entities",
-    )}
+    {@attach needsAllRows}
   >
     <Icon name="changes" />View past config
   </button>
@@ -445,6 +443,7 @@
             type="button"
             class="link small"
             onclick={() => past.open(Date.parse(first.at) - 1)}
+            {@attach needsAllRows}
           >
             View the configuration before this
           </button>

@@ -24,7 +24,7 @@
     PropagationTimes,
     Reference,
   } from "../responses";
-  import { needs, restriction } from "../roles";
+  import { needs, needsAllRows, restriction, seesPart } from "../roles";
   import { isDbless, keepFresh, node, say, sayError, usesFollowers } from "../state.svelte";
   import { type Traffic, loadByNode, rateOfNode, periodOf } from "../traffic";
 
@@ -374,7 +374,7 @@
           type="button"
           class="btn end"
           onclick={() => drain("/status/ready", ownName(), !isReady)}
-          {@attach needs("create", "/status/ready")}
+          {@attach seesPart() ? needsAllRows : needs("create", "/status/ready")}
         >
           {isReady ? "Drain" : "Stop draining"}
         </button>

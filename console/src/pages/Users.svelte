@@ -164,7 +164,7 @@
   {/if}
 </div>
 {#if rows.length && !loading.error}
-  <table>
+  <table class="users-list">
     <caption class="hidden">Users</caption>
     <thead>
       <tr>

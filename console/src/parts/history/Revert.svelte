@@ -59,6 +59,7 @@
   const MORE = 50;
   /** How many later changes the gateway names at most. */
   const MAX_LATER = 20;
+  const ONE_BY_ONE = "To revert your own entities, use Revert next to each of them in Changes.";
   const FROM_FILE =
     "This node is configured from a file (database = off), so changes can't be reverted. " +
     "Edit the entity, or load the earlier configuration again.";
@@ -181,6 +182,7 @@
       if (isForeign && target.part && extent !== "part") return show("part");
 
       showError(failure);
+      if (isForeign && !target.part) problem!.hint ??= ONE_BY_ONE;
       // the obstacle may be another entity
       offersPart ||= [400, 403, 409, 413].includes((failure as ApiError).status);
       return false;

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Snippet } from "svelte";
-  import { hides } from "../../roles";
+  import { seesPart } from "../../roles";
   import { place, to } from "../../router.svelte";
   import Tabs from "../common/Tabs.svelte";
   import Top from "../common/Top.svelte";
@@ -10,7 +10,7 @@
 
   const PAGES: Record<string, string> = { users: "Users", roles: "Roles", audit: "Audit log" };
   const shown = $derived(
-    Object.entries(PAGES).filter(([path]) => path === "audit" || !hides("rbac_users")),
+    Object.entries(PAGES).filter(([path]) => path === "audit" || !seesPart("rbac_users")),
   );
 </script>
 

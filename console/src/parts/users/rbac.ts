@@ -3,7 +3,7 @@
 import type { Attachment } from "svelte/attachments";
 import { get } from "../../api.svelte";
 import type { Entity } from "../../responses";
-import { blocked, hides, needs } from "../../roles";
+import { blocked, needs, seesPart } from "../../roles";
 import { isDbless } from "../../state.svelte";
 
 export type Role = Entity & { name: string; comment: string | null };
@@ -27,7 +27,7 @@ const ACTION_COUNT = 4;
 export function changesAccess(
   ...[action, path]: Parameters<typeof needs>
 ): Attachment<HTMLElement> {
-  if (hides("rbac_users")) return blocked("Your role doesn't include users and roles");
+  if (seesPart("rbac_users")) return blocked("Your role doesn't include users and roles");
   return isDbless()
     ? blocked("Change users and roles in the configuration file")
     : needs(action, path);
