@@ -4,26 +4,31 @@ use troop_admin_core::all_nodes::NodeLabel;
 
 use super::AlertRule;
 use crate::alerts::alert::{Alert, AlertEntity, AlertSeverity};
+use crate::alerts::collect::report::NodeReport;
 use crate::alerts::state::AlertRound;
 
 pub fn alerts(round: &AlertRound) -> Vec<Alert> {
     let alerts = round.reports.iter().filter_map(|(node, report)| {
-        let Some(reason) = report.store_problem.clone() else {
-            return Some(counts_alert(node, report.counts_problem.as_ref()?, round));
-        };
-
-        let mut alert = round.open(AlertRule::Store, AlertEntity::node(node));
-        alert.severity = AlertSeverity::Failing;
-        alert.message = format!("{} can't store changes", node.name);
-        if report.is_closed {
-            alert.message = format!("{} rejects all requests and changes", node.name);
-        } else if report.is_outdated {
-            alert.message += " and may be serving an outdated configuration";
+        match (&report.store_problem, &report.counts_problem) {
+            (Some(reason), _) => Some(changes_alert(node, report, reason, round)),
+            (None, Some(reason)) => Some(counts_alert(node, reason, round)),
+            (None, None) => None,
         }
-        alert.detail = Some(reason);
-        Some(alert)
     });
     alerts.collect()
+}
+
+fn changes_alert(node: &NodeLabel, report: &NodeReport, reason: &str, round: &AlertRound) -> Alert {
+    let mut alert = round.open(AlertRule::Store, AlertEntity::node(node));
+    alert.severity = AlertSeverity::Failing;
+    alert.message = format!("{} can't store changes", node.name);
+    if report.is_closed {
+        alert.message = format!("{} rejects all requests and changes", node.name);
+    } else if report.is_outdated {
+        alert.message += " and may be serving an outdated configuration";
+    }
+    alert.detail = Some(reason.to_owned());
+    alert
 }
 
 fn counts_alert(node: &NodeLabel, reason: &str, round: &AlertRound) -> Alert {
@@ -39,7 +44,6 @@ fn counts_alert(node: &NodeLabel, reason: &str, round: &AlertRound) -> Alert {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alerts::collect::report::NodeReport;
     use crate::alerts::testing::{node, round_with};
 
     #[test]
