@@ -304,7 +304,6 @@ test("an expired token is shown and replaced, and a new role needs no reload", a
 });
 
 test("a team takes its route out of service, and brings it back", async () => {
-  await call("PATCH", "/services/shop-api", { port: server.address().port });
   const page = await openAs("team", "/services");
   for (const [action, status] of [
     ["Disable", 503],

@@ -1,5 +1,7 @@
 //! `/requests`: why requests have failed or were rejected.
 
+use std::io::Write;
+
 use serde_json::{Value, json};
 use support::{Node, Response, Upstream, free_ports};
 
@@ -32,6 +34,21 @@ fn only_a_request_without_a_connection_is_marked_unreachable() {
     let service = json!({"url": format!("http://{closed}")});
     node.admin.patch("/services/s", service).expect(200);
     assert_eq!(failed_request()["unreachable"], true);
+}
+
+#[test]
+fn each_rejection_by_an_upstream_can_be_looked_up() {
+    let upstream = Upstream::serve(|_, connection| {
+        connection.write_all(b"HTTP/1.1 401 No\r\nContent-Length: 0\r\n\r\n")
+    });
+    let node = Node::with_route_to(&upstream, &[]);
+
+    for response in [(); 10].map(|()| node.proxy.get("/")) {
+        let id = response.header("X-Kong-Request-Id").expect("an ID");
+        let path = format!("/requests/{id}");
+        support::wait_for("the request is recorded", || node.admin.is_ok(&path));
+        assert_eq!(node.admin.get(&path).expect(200)["status"], 401);
+    }
 }
 
 #[test]

@@ -30,11 +30,10 @@ use crate::handler::{ExchangeEnd, RejectedRequest};
 
 /// Number of limits. Several routes may share one.
 const LIMITS: usize = 64;
-/// Maximum number of failures per limit and second, and of other errors.
+/// Maximum number of errors of each kind per limit and second.
 const MAX_ERRORS: u32 = 20;
 /// Minimum time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
-const CLIENT_ERROR_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum length of a method, host or path, in bytes.
 const MAX_TEXT: usize = 256;
 /// Maximum length of a reason, in bytes.
@@ -52,24 +51,20 @@ pub struct RequestRecorder {
 /// Limits how many requests are recorded.
 struct RecordLimit {
     next_sample: Cell<Instant>,
-    /// Upstreams' 4xx responses have their own samples, as they can be rare among the others.
-    next_client_error: Cell<Instant>,
     /// When the counts start again at 0.
     next_second: Cell<Instant>,
     /// Counted separately, so that clients can't hide them with a flood of other errors.
     failures: Cell<u32>,
+    /// The 4xx responses of upstreams.
+    client_errors: Cell<u32>,
     other_errors: Cell<u32>,
 }
 
 impl RecordLimit {
-    fn takes_sample(&self, status: u16, now: Instant) -> bool {
-        let (next, interval) = match status {
-            400.. => (&self.next_client_error, CLIENT_ERROR_INTERVAL),
-            _ => (&self.next_sample, SAMPLE_INTERVAL),
-        };
-        let is_due = next.get() <= now;
+    fn takes_sample(&self, now: Instant) -> bool {
+        let is_due = self.next_sample.get() <= now;
         if is_due {
-            next.set(now + interval);
+            self.next_sample.set(now + SAMPLE_INTERVAL);
         }
         is_due
     }
@@ -78,10 +73,12 @@ impl RecordLimit {
         if self.next_second.get() <= now {
             self.next_second.set(now + Duration::from_secs(1));
             self.failures.set(0);
+            self.client_errors.set(0);
             self.other_errors.set(0);
         }
         let count = match outcome {
             RequestOutcome::Failed => &self.failures,
+            RequestOutcome::Ok => &self.client_errors,
             _ => &self.other_errors,
         };
         count.set(count.get().saturating_add(1));
@@ -97,9 +94,9 @@ impl RequestRecorder {
             redactor,
             limits: std::array::from_fn(|_| RecordLimit {
                 next_sample: Cell::new(now),
-                next_client_error: Cell::new(now),
                 next_second: Cell::new(now),
                 failures: Cell::new(0),
+                client_errors: Cell::new(0),
                 other_errors: Cell::new(0),
             }),
         }
@@ -111,7 +108,7 @@ impl RequestRecorder {
         let limit = self.limit(x.route.as_ref().map_or(0, |route| route.address()));
         let outcome = outcome(x, end);
         let is_due = match outcome {
-            RequestOutcome::Ok => limit.takes_sample(x.response.status, now),
+            RequestOutcome::Ok if x.response.status < 400 => limit.takes_sample(now),
             _ => limit.takes_error(outcome, now),
         };
         if is_due {
