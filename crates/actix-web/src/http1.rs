@@ -15,6 +15,7 @@ use actix_http::{HttpMessage, Request, Response, ServiceConfig};
 use actix_service::{Service, ServiceFactory, fn_service, map_config};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{AppConfig, ServiceRequest, ServiceResponse};
+use actix_web::http::header::HeaderMap;
 use actix_web::http::{ConnectionType, StatusCode, Version as ActixVersion};
 use actix_web::{App, Error, HttpResponse};
 use bytes::BytesMut;
@@ -110,8 +111,10 @@ where
             let gate = Gate::open(worker, checked);
             request.head_mut().peer_addr = Some(gate.client.client.peer);
             request.extensions_mut().insert(Rc::clone(&gate));
-            if owner == AppOwner::Application {
-                payload::restore(&mut request, &gate);
+            match owner {
+                // This frees the room for many headers, which a waiting request would keep.
+                AppOwner::Node => request.head_mut().headers = HeaderMap::new(),
+                AppOwner::Application => payload::restore(&mut request, &gate),
             }
 
             Box::pin(async move {
