@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::frame::{self, Frame, Greeting, Hello};
+use super::introduction::Side;
 use super::names::Encounter;
 use super::tls::{CertifiedNode, ClaimedNode, MeshStream, TlsError};
 use super::{CONNECT, DUPLICATE, MeshState, Security, lock, refusals};
@@ -105,7 +106,8 @@ impl MeshState {
             return Err(DialError::Rejected(reason));
         }
 
-        self.introduce(&mut stream, &hello, encounter).await?;
+        self.introduce(&mut stream, &hello, encounter, Side::Dialing)
+            .await?;
         Ok((stream, hello))
     }
 

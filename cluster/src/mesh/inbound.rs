@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::frame::{self, Frame, FrameError, Greeting};
 use super::guests::{begins_with_tls, read_hello};
+use super::introduction::Side;
 use super::limit::ReadLimiter;
 use super::names::Encounter;
 use super::peers::{MAX_INCOMING, learn_contacted, set_incoming};
@@ -249,8 +250,8 @@ async fn accept_handshake(
     if let Some(reason) = shared.rejection_reason(&hello, certified) {
         return Err(reason.to_owned());
     }
-    let introduced = shared.introduce(&mut stream, &hello, encounter).await;
-    introduced.map_err(|error| source_of(&error))?;
+    let introduced = shared.introduce(&mut stream, &hello, encounter, Side::Accepting);
+    introduced.await.map_err(|error| source_of(&error))?;
 
     learn_contacted(shared, hello.node, &hello.advertise, None);
     if hello.probe {

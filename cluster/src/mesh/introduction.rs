@@ -26,6 +26,13 @@ const TOPIC: &str = "introduction";
 /// often.
 const SEED_COUNTS_FOR: Duration = Duration::from_secs(15);
 
+/// Which end of a connection this node has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    Dialing,
+    Accepting,
+}
+
 #[derive(Debug, Encode, Decode)]
 struct Introduction {
     lineage: Lineage,
@@ -131,6 +138,7 @@ impl MeshState {
         stream: &mut Box<dyn MeshStream>,
         hello: &Hello,
         encounter: Encounter,
+        side: Side,
     ) -> Result<(), DialError> {
         let (Some(check), node) = (&self.lineage, hello.node) else {
             return Ok(());
@@ -146,7 +154,8 @@ impl MeshState {
         };
 
         let is_probe = encounter != Encounter::Connecting;
-        let first_frame = match self.exchange(stream, &own, is_probe).await {
+        let pings = side == Side::Dialing && !is_probe;
+        let first_frame = match self.exchange(stream, &own, pings).await {
             Ok(Some(bytes)) => bytes,
             // A node that sends no introduction closes a probe without reading on.
             _ if is_probe => return Ok(()),
@@ -171,11 +180,12 @@ impl MeshState {
         &self,
         stream: &mut Box<dyn MeshStream>,
         own: &Introduction,
-        is_probe: bool,
+        pings: bool,
     ) -> Result<Option<Vec<u8>>, FrameError> {
         let mut frames = own.frame().encode();
-        if !is_probe {
-            // A node that sends no introduction still responds to this.
+        if pings {
+            // A node that sends no introduction still responds to this, or pings first if it dials.
+            // A ping from the accepting side would say that it can't reach the other node.
             frames.extend(ping(self).encode());
         }
 
