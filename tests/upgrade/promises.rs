@@ -33,6 +33,9 @@ fn assert_same(released: &Layout, current: &Layout) {
     new.retain(|line| !line.ends_with(".allow_other_models: boolean"));
     new.retain(|line| !line.ends_with(".seal_conversations: boolean"));
 
+    // The last release shows the entries of the audit log as they are, with any field.
+    new.retain(|line| *line != "audit/1.rbac_user_name: string");
+
     // using a new plugin or kind of entity is a choice
     new.retain(|line| {
         let kind = line.split(['.', ':']).next().unwrap_or_default();

@@ -282,3 +282,19 @@ async fn reset(call: AdminRequest) -> AdminResult {
     tracing::info!(%consumer, user = call.sender(), "quotas of a consumer reset");
     Ok(AdminResponse::empty(204))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_that_know_no_credentials_have_the_same_windows() {
+        let plain = json!({"window": 60, "limit": 5.0, "used": 1.0, "reset": 9});
+        let mut counted = CountedWindow::deserialize(&plain).expect("a window");
+        assert_eq!(json!(counted), plain);
+
+        counted.credential = Some(Uuid::nil());
+        let read = QuotaUse::deserialize(json!(counted)).expect("a window");
+        assert_eq!(read, counted.window);
+    }
+}
