@@ -1,7 +1,7 @@
 //! The rollback of a canary applies to all nodes, however they share their configuration.
 
 use serde_json::{Value, json};
-use support::{Folder, Node, PostgresServer, Response, Upstream, wait_for};
+use support::{Node, PostgresServer, Response, Upstream, wait_for};
 
 use super::followers::{READ_ONLY, WRITABLE, follower, member};
 use super::{Cluster, ready};
@@ -138,24 +138,6 @@ fn a_rollback_on_any_follower_reaches_all_nodes() {
     let later = follower(&[address], &[READ_ONLY]);
     wait_until_rolled_back(&[&later], true);
     assert_eq!(first_response(&later), "old");
-}
-
-#[test]
-fn a_member_without_a_database_shares_rollbacks_with_its_followers() {
-    let (versions, folder) = (Versions::start(), Folder::create());
-    let service = json!({"url": versions.old.url(), "name": "s", "routes": [{"paths": ["/"]}]});
-    let document = json!({"_format_version": "3.0", "services": [service],
-        "plugins": [versions.plugin()]});
-    let file = folder.write("troop.json", document.to_string());
-    let (member, address) = member(&[("database", "off"), ("declarative_config", &file)]);
-    let follower = follower(&[address], &[READ_ONLY]);
-
-    let all = [&member, &follower];
-    for node in all {
-        versions.fail_on(node, &all);
-        resume(&member);
-        wait_until_rolled_back(&all, false);
-    }
 }
 
 #[test]

@@ -107,9 +107,8 @@
 //!
 //! Each node counts its own requests, and the first that reaches the limit rolls the release back
 //! on all members, followers and nodes of the same database. The rollback is stored, so it lasts
-//! through restarts, and applies to nodes that start later. Nodes with `database = off` only share
-//! it with their followers. A backup doesn't have it, so a restored cluster tries the new version
-//! again.
+//! through restarts, and applies to nodes that start later. With `database = off`, each node
+//! decides by itself. A backup has no rollback, so a restored cluster tries the new version again.
 //!
 //! After a rollback, clients can't choose the new version either. To continue the release, change
 //! the plugin's configuration, disable and enable the plugin, or send

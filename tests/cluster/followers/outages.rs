@@ -110,22 +110,23 @@ fn a_member_that_is_behind_does_not_bring_back_a_revoked_key() {
 
     let mut behind = cluster.nodes.remove(1);
     behind.kill();
-    let follower = follower(&cluster.listens, &[READ_ONLY]);
+    let mut follower = follower(&cluster.listens, &[READ_ONLY]);
     assert_eq!(cluster.nodes[0].admin.delete(KEY).status, 204);
     wait_for_status(&follower, WITH_KEY, 401);
 
     cluster.nodes[0].kill();
+    follower.signal(Signal::SIGTERM);
+    assert_eq!(follower.exit_code(), Some(0));
     let behind = behind.restart();
     wait_for_status(&behind, WITH_KEY, 200);
-    wait_for_problem(&follower, "the follower has changes that the member lacks");
-    assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
 
-    // The follower remembers what it has across a restart.
+    // The follower remembers what it has across a restart, and that makes the member close.
     let follower = follower.restart();
-    wait_for_problem(&follower, "the follower has changes that the member lacks");
+    wait_for_status(&behind, WITH_KEY, 503);
     assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
 
     let _back = cluster.nodes.remove(0).restart();
+    wait_for_status(&behind, WITH_KEY, 401);
     publish(&behind, "later", &upstream);
     wait_for_status(&follower, "/later", 200);
     assert_eq!(follower.proxy.get(WITH_KEY).status, 401);
