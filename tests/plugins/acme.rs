@@ -140,6 +140,7 @@ fn a_node_without_a_database_keeps_its_account_in_a_private_file() {
     wait_for_certificate(&node);
 
     let node = node.restart();
+    server.verify_only_with(&node);
     wait_for_certificate(&node);
     assert_eq!(server.orders(), 2);
     assert_eq!(server.state.registrations.load(Ordering::Relaxed), 1);

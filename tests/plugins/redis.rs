@@ -361,9 +361,13 @@ fn nodes_share_the_costs_that_upstreams_report() {
         assert!(ttl > 0 || is_ending, "{key}: {ttl}");
     }
 
+    // Without Redis, the node counts by itself.
     server.kill();
     let response = nodes[0].proxy.get("/");
-    assert_eq!((response.status, remaining_videos(&response)), (200, None));
+    assert_eq!(
+        (response.status, remaining_videos(&response)),
+        (200, Some("3"))
+    );
     assert!(response.header("X-Kong-Limit").is_none());
 }
 

@@ -82,6 +82,12 @@ impl AcmeServer {
             .push(node.proxy.address);
     }
 
+    /// Verifies challenges with no other gateway from now on.
+    pub fn verify_only_with(&self, node: &Node) {
+        let gateways = self.state.gateways.lock();
+        *gateways.unwrap_or_else(PoisonError::into_inner) = vec![node.proxy.address];
+    }
+
     pub fn orders(&self) -> usize {
         self.state.orders.load(Ordering::Relaxed)
     }
