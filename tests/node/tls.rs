@@ -61,13 +61,20 @@ fn the_tls_listener_supports_both_versions_of_http() {
 
 #[test]
 #[ignore = "needs curl"]
+fn responses_have_the_gateways_own_version_of_http() {
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    let url = format!("http://{}/", node.proxy);
+    assert_eq!(fetch(&url, &["--http1.0"]), "hello 1.1");
+}
+
+#[test]
+#[ignore = "needs curl"]
 fn listeners_support_http2_only_with_the_http2_flag() {
     let upstream = Upstream::start("hello");
     let node = Node::with_route_to(&upstream, &[]);
     let url = format!("http://{}/", node.proxy);
     assert_eq!(fetch(&url, &["--http2-prior-knowledge"]), "");
-    // Responses have the gateway's own version.
-    assert_eq!(fetch(&url, &["--http1.0"]), "hello 1.1");
 
     let settings = [("proxy_listen", "PROXY http2, TLS ssl")];
     let node = Node::with_route_to(&upstream, &settings);

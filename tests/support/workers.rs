@@ -9,7 +9,10 @@ use super::output;
 pub const WORKERS_VARIABLE: &str = "TROOP_PROXY_WORKERS";
 
 /// The tests that can't pass on actix-web, each with its reason from `docs/how-to/actix-web.md`.
-const DIFFERENCES: &[(&str, &str)] = &[];
+const DIFFERENCES: &[(&str, &str)] = &[(
+    "tls::responses_have_the_gateways_own_version_of_http",
+    "the status line has the request's version of HTTP",
+)];
 
 /// Runs the tests of this suite that match `filters` on workers of actix-web, apart from long
 /// trials and [`DIFFERENCES`]. Without filters, it runs all of them.
