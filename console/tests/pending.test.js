@@ -194,13 +194,15 @@ test("tags add up, and a preview only has its own change", async (t) => {
     await page.getByRole("checkbox", { name: `Select ${name}` }).check();
     await press(page, "Tag");
     await page.getByRole("textbox", { name: "Tags" }).fill(`t${at}`);
-    await page.getByText(/^1 \w+ updated$/).waitFor();
+    // The service is selected together with its route.
+    await page.locator(".preview").getByText(`t${at}`).first().waitFor();
+    assert.equal(await page.locator(".preview h3").count(), name === "shop" ? 2 : 1);
     await page.getByRole("button", { name: /^Tag 1/ }).click();
-    await waits(page, at + 1);
+    await waits(page, at + 2);
   }
   await page.getByRole("row", { name: /cart Not applied/ }).waitFor();
   await apply(page);
-  assert.deepEqual((await node.get("/routes/cart")).tags, ["t1", "t2"]);
+  assert.deepEqual((await node.get("/routes/cart")).tags, ["t0", "t1", "t2"]);
   await close(page);
 });
 

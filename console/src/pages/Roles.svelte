@@ -79,7 +79,8 @@
         <tr>
           <td class="capped"><b class="m">{role.name}</b></td>
           <td class="flex wrapped">
-            <details bind:open={isOpen[role.id]}>
+            <!-- With a binding, a refresh right after the click would close it again. -->
+            <details ontoggle={({ currentTarget }) => (isOpen[role.id] = currentTarget.open)}>
               <summary>{role.comment ?? "Show permissions"}</summary>
               {#if isOpen[role.id]}
                 {#await loadPermissions(role) then lines}
