@@ -197,6 +197,7 @@ test("tags add up, and a preview only has its own change", async (t) => {
     // The service is selected together with its route.
     await page.locator(".preview").getByText(`t${at}`).first().waitFor();
     assert.equal(await page.locator(".preview h3").count(), name === "shop" ? 2 : 1);
+    if (name === "cart") await page.getByText(/^1 \w+ updated$/).waitFor();
     await page.getByRole("button", { name: /^Tag 1/ }).click();
     await waits(page, at + 2);
   }
