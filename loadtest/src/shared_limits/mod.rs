@@ -17,7 +17,14 @@ use crate::service::{ChildProcess, free_addresses, program};
 use crate::usage::{self, CpuTimes};
 use nodes::LimitedCluster;
 
-const POLICIES: [&str; 3] = ["local", "redis", "cluster"];
+/// The names of the routes, each with its policy. Like the cluster, the second Redis encrypts its
+/// connections and keeps two copies of each count.
+const ROUTES: [(&str, &str); 4] = [
+    ("local", "local"),
+    ("redis", "redis"),
+    ("tls-replica", "redis"),
+    ("cluster", "cluster"),
+];
 const CLIENTS: u64 = 5_000;
 /// How long after a request nodes may still copy and store its counts.
 const AFTERMATH: Duration = Duration::from_secs(2);
@@ -97,17 +104,27 @@ pub async fn compare_with_redis(
     options: &LimitCostOptions,
 ) -> Result<()> {
     for size in &options.nodes {
-        let (redis, port) = start_redis(place).await?;
+        let (plain, plain_port) = start_redis(place, "redis", false, None).await?;
+        let (primary, tls_port) = start_redis(place, "primary", true, None).await?;
+        let (replica, _) = start_redis(place, "replica", true, Some(tls_port)).await?;
         let mut cluster = LimitedCluster::start(place, binary, *size, options.followers).await?;
-        let processes = [cluster.processes(), vec![redis.id()]].concat();
+        let processes = [
+            cluster.processes(),
+            vec![plain.id(), primary.id(), replica.id()],
+        ]
+        .concat();
 
-        for policy in POLICIES {
-            let server = json!({"host": "127.0.0.1", "port": port});
+        for (route, policy) in ROUTES {
+            let server = if route == "tls-replica" {
+                json!({"host": "127.0.0.1", "port": tls_port, "ssl": true, "ssl_verify": false})
+            } else {
+                json!({"host": "127.0.0.1", "port": plain_port})
+            };
             let scale = CLIENTS / options.clients;
             let config = json!({"minute": 100 * scale, "hour": 5_000 * scale, "policy": policy,
-                "redis": server});
-            cluster.add_limit(policy, config).await?;
-            cluster.send(policy, CLIENTS, options.clients).await?;
+                "redis": server, "fault_tolerant": policy != "redis"});
+            cluster.add_limit(route, config).await?;
+            cluster.send(route, CLIENTS, options.clients).await?;
         }
         let trips_before = cluster.metrics(&ROUND_TRIPS).await?;
         tokio::time::sleep(AFTERMATH).await;
@@ -127,15 +144,35 @@ pub async fn compare_with_redis(
     Ok(())
 }
 
-async fn start_redis(place: &TestBed) -> Result<(ChildProcess, u16)> {
+async fn start_redis(
+    place: &TestBed,
+    name: &'static str,
+    has_tls: bool,
+    primary: Option<u16>,
+) -> Result<(ChildProcess, u16)> {
     let server =
         program("redis-server").context("Redis is needed: apt-get install redis-server")?;
-    let ([address], folder) = (free_addresses()?, place.folder("redis")?);
+    let ([address], folder) = (free_addresses()?, place.folder(name)?);
+    let port = address.port().to_string();
 
     let mut command = on_all_cpus(&server)?;
-    command.args(["--bind", "127.0.0.1", "--save", "", "--port"]);
-    command.arg(address.port().to_string()).current_dir(&folder);
-    let mut redis = ChildProcess::start("redis", &mut command, place.cpus.proxy, &folder)?;
+    command.args(["--bind", "127.0.0.1", "--save", ""]);
+    command.args(["--repl-diskless-sync-delay", "0"]);
+    if has_tls {
+        command.args(["--port", "0", "--tls-port", &port]);
+        command.args(["--tls-auth-clients", "no", "--tls-replication", "yes"]);
+        command.arg("--tls-cert-file").arg(&place.certificate);
+        command.arg("--tls-ca-cert-file").arg(&place.certificate);
+        command.arg("--tls-key-file").arg(&place.key);
+    } else {
+        command.args(["--port", &port]);
+    }
+    if let Some(primary) = primary {
+        command.args(["--replicaof", "127.0.0.1", &primary.to_string()]);
+    }
+
+    command.current_dir(&folder);
+    let mut redis = ChildProcess::start(name, &mut command, place.cpus.proxy, &folder)?;
     redis.listens(address).await?;
     Ok((redis, address.port()))
 }
@@ -144,7 +181,7 @@ async fn measure_round(
     cluster: &mut LimitedCluster,
     processes: &[u32],
     options: &LimitCostOptions,
-) -> Result<[RequestCost; 3]> {
+) -> Result<[RequestCost; 4]> {
     let requests = options.requests;
 
     // The work that follows the requests counts, but not what idle nodes do in that time.
@@ -152,13 +189,13 @@ async fn measure_round(
     tokio::time::sleep(AFTERMATH).await;
     let idle = UsageReading::of(processes).since(&before, requests);
 
-    let mut costs = [RequestCost::default(); 3];
-    for (policy, cost) in POLICIES.into_iter().zip(&mut costs) {
+    let mut costs = [RequestCost::default(); 4];
+    for ((route, _), cost) in ROUTES.into_iter().zip(&mut costs) {
         let before = UsageReading::of(processes);
-        let statuses = cluster.send(policy, requests, options.clients).await?;
+        let statuses = cluster.send(route, requests, options.clients).await?;
         ensure!(
             statuses.get(&200) == Some(&requests),
-            "not all requests with the policy {policy} got 200: {statuses:?}"
+            "not all requests to /{route} got 200: {statuses:?}"
         );
         tokio::time::sleep(AFTERMATH).await;
 
@@ -170,23 +207,21 @@ async fn measure_round(
     Ok(costs)
 }
 
-fn report(rounds: &[[RequestCost; 3]], round_trips: f64) {
-    for (at, policy) in POLICIES.iter().enumerate() {
+fn report(rounds: &[[RequestCost; 4]], round_trips: f64) {
+    for (at, (route, _)) in ROUTES.iter().enumerate() {
         let cpu = median_and_range(rounds.iter().map(|round| round[at].cpu_us), 0);
         let switches = median_and_range(rounds.iter().map(|round| round[at].switches), 2);
         let segments = median_and_range(rounds.iter().map(|round| round[at].segments), 2);
         say(&format!(
-            "  {policy:<8} CPU µs {cpu}, context switches {switches}, TCP segments {segments}"
+            "  {route:<11} CPU µs {cpu}, context switches {switches}, TCP segments {segments}"
         ));
     }
 
-    let ratios = rounds
-        .iter()
-        .map(|[_, redis, cluster]| cluster.cpu_us / redis.cpu_us);
-    say(&format!(
-        "  CPU of cluster / redis: {}",
-        median_and_range(ratios, 2)
-    ));
+    for at in [1, 2] {
+        let ratios = rounds.iter().map(|it| it[3].cpu_us / it[at].cpu_us);
+        let (route, ratio) = (ROUTES[at].0, median_and_range(ratios, 2));
+        say(&format!("  CPU of cluster / {route}: {ratio}"));
+    }
     say(&format!("  round trips of cluster: {round_trips:.2}"));
 }
 
