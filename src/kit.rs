@@ -158,16 +158,16 @@ pub mod limits {
         pub use troop_kit::limits::headers::LimitHeaderWriter;
     }
 
-    /// Limits shared by a cluster's nodes (`policy = cluster`): counts requests with a `Quota`.
-    pub mod shared {
-        pub use troop_kit::limits::shared::{
-            ClusterLimits, OWNER_TIMEOUT, OwnerTimeout, decide, proportion, time_left,
+    /// Counts the costs of clients in the windows of a limit, wherever its counters are.
+    pub mod limiter {
+        pub use troop_kit::limits::limiter::{
+            Cost, Counts, LimitWindows, Limiter, LimiterOptions, NO_COST, Taken,
         };
     }
 
     /// Where rate-limiting plugins keep their counters.
     pub mod store {
-        pub use troop_kit::limits::store::CounterStore;
+        pub use troop_kit::limits::store::{CounterStore, RedisStore};
     }
 
     /// For tests of rate-limiting plugins.

@@ -62,13 +62,6 @@ pub mod queue {
     pub use troop_runtime::services::queue::{Queue, QueueMetrics, QueueOptions};
 }
 
-/// Limits shared by a cluster's nodes (`policy = cluster`).
-pub mod quota {
-    pub use troop_runtime::services::quota::{
-        LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome,
-    };
-}
-
 /// Redis connections of plugins.
 pub mod redis {
     pub use troop_runtime::services::redis::{

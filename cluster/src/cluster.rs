@@ -1,11 +1,10 @@
 //! Starts a cluster node and gives access to it through a [`Handle`].
 
 mod conflict_log;
+mod counter_writer;
+mod counters;
 mod driver;
-mod lease_keeper;
-mod leases;
 mod queries;
-mod quota_log;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,8 +28,7 @@ use crate::mesh::guests::GuestEntrance;
 use crate::mesh::{self, Mesh, MeshError};
 use crate::record::{Record, RecordVersion};
 use crate::replica::{Conflict, Conflicts, RecordChange};
-pub use lease_keeper::{KeeperCell, LeaseKeeper, LeaseQuestion, LeaseReply};
-pub use leases::{LeaseHandle, LeaseStats};
+pub use counters::{ClusterCounters, CounterStats};
 pub use queries::{MAX_QUERY_RESPONSE, QueryHandle, QueryHandler};
 
 /// Maximum number of pending calls.
@@ -223,8 +221,7 @@ pub struct Handle {
     ready: watch::Receiver<bool>,
     serving: watch::Receiver<Serving>,
     changes: broadcast::Sender<Arc<Vec<RecordChange>>>,
-    leases: LeaseHandle,
-    lease_keeper: KeeperCell,
+    counters: Arc<ClusterCounters>,
     queries: QueryHandle,
     guests: GuestEntrance,
 }
@@ -254,10 +251,9 @@ pub async fn start(
     let ready = driver::ReadinessSenders::default();
     let (changes, _) = broadcast::channel(MAX_BEHIND);
     let sender = mesh.sender();
-    let lease_keeper = LeaseKeeper::new(config.mesh.node, move |to, packet| {
-        driver::limit_frames::send(&sender, to, packet);
+    let counters = ClusterCounters::new(config.mesh.node, move |to, frame, is_reply| {
+        driver::counter_frames::send(&sender, to, frame, is_reply);
     });
-    let leases = lease_keeper.handle();
     let queries = QueryHandle::new(mesh.sender());
     let handle = Handle {
         node: config.mesh.node,
@@ -265,13 +261,12 @@ pub async fn start(
         ready: ready.ready.subscribe(),
         serving: ready.serving.subscribe(),
         changes: changes.clone(),
-        leases: leases.clone(),
-        lease_keeper: KeeperCell::new(lease_keeper),
+        counters: Arc::clone(&counters),
         queries: queries.clone(),
         guests: mesh.guests().clone(),
     };
     let driver = driver::Driver::new(
-        config, storage, mesh, stored, conflicts, generation, ready, changes, leases, queries,
+        config, storage, mesh, stored, conflicts, generation, ready, changes, counters, queries,
     )
     .await?;
     tokio::spawn(driver.run(received_calls, mesh_events));
@@ -535,14 +530,10 @@ impl Handle {
         self.changes.subscribe()
     }
 
-    /// Limits shared by nodes.
-    pub fn leases(&self) -> &LeaseHandle {
-        &self.leases
-    }
-
-    /// The state of the shared limits. Whoever starts the node must [run](LeaseKeeper::advance) it.
-    pub fn lease_keeper(&self) -> KeeperCell {
-        self.lease_keeper.clone()
+    /// The counters of shared limits. Whoever starts the node must
+    /// [run](ClusterCounters::advance) them.
+    pub fn counters(&self) -> &Arc<ClusterCounters> {
+        &self.counters
     }
 
     /// Asks the program on other nodes.

@@ -4,10 +4,10 @@
 pub mod clock;
 mod cluster;
 pub mod contact;
+pub mod counters;
 pub mod effective;
 pub mod engine;
 pub mod id;
-pub mod lease;
 pub mod lineage;
 pub mod membership;
 pub mod mesh;
@@ -21,8 +21,7 @@ pub mod wire;
 pub const MAX_MEMBERS: usize = 64;
 
 pub use cluster::{
-    ClusterConfig, ClusterError, ClusterStartError, ConsistencyToken, Handle, InvalidToken,
-    KeeperCell, LeaseHandle, LeaseKeeper, LeaseQuestion, LeaseReply, LeaseStats,
-    MAX_QUERY_RESPONSE, NetworkStats, NodeStopped, Overview, QueryHandle, QueryHandler, Storage,
-    WriteReceipt, start,
+    ClusterConfig, ClusterCounters, ClusterError, ClusterStartError, ConsistencyToken,
+    CounterStats, Handle, InvalidToken, MAX_QUERY_RESPONSE, NetworkStats, NodeStopped, Overview,
+    QueryHandle, QueryHandler, Storage, WriteReceipt, start,
 };

@@ -4,7 +4,6 @@ use bincode::{Decode, Encode};
 
 use crate::clock::Stamp;
 use crate::id::RecordKey;
-use crate::lease::LeaseMessage;
 use crate::record::{MAX_RECORD, Record, RecordError, RecordVersion};
 use crate::replica::Digest;
 
@@ -181,8 +180,8 @@ pub enum Message {
         digest: Digest,
         seen: Vec<Stamp>,
     },
-    /// About shared rate limits.
-    Lease(LeaseMessage),
+    /// The sender is about to stop. The numbers mean nothing, but belong to the protocol.
+    Stopping((u8, u64, u8)),
     /// The write that claimed values with this stamp has failed.
     ReleaseClaim { stamp: Stamp },
     /// Asks the program on the receiver about a topic.
@@ -200,6 +199,8 @@ fn config() -> impl bincode::config::Config {
 }
 
 impl Message {
+    pub const STOPPING: Self = Self::Stopping((8, 0, 0));
+
     pub fn encode(&self) -> Vec<u8> {
         bincode::encode_to_vec(self, bincode::config::standard())
             .expect("encoding into a vector cannot fail")

@@ -471,6 +471,8 @@ export type NodeInfo = {
   troop_version: string;
   /** Null if it is unknown */
   troop_commit?: string | null;
+  /** Only present if new limits are shared by default */
+  troop_shares_limits?: boolean;
   /** Only present if the user may not read all entities */
   troop_hides_entities?: boolean;
   /** Only present for a viewer */

@@ -6,7 +6,6 @@ use std::task::{Context, Poll, Waker};
 use cluster::clock::Stamp;
 use cluster::engine::{Action, Engine, EngineConfig, Event, Meta, NodeState, Now, StoredState};
 use cluster::id::NodeId;
-use cluster::lease::{self, Leases};
 use cluster::membership;
 use cluster::mesh::ca::JoinToken;
 use cluster::mesh::frame::{self, Frame};
@@ -25,7 +24,6 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget::new("frame", frame),
     FuzzTarget::new("gossip", gossip),
     FuzzTarget::new("gossip_state", gossip_state),
-    FuzzTarget::new("lease", lease),
     FuzzTarget::new("message", message),
     FuzzTarget::new("meta", meta),
     FuzzTarget::new("node_name", node_name),
@@ -65,27 +63,6 @@ fn gossip(bytes: &[u8]) -> bool {
 /// What a node says in the gossip of what it has.
 fn gossip_state(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok_and(|text| membership::parse_state(text).is_some())
-}
-
-/// A message about quota, taken by a node that has windows of its own.
-fn lease(bytes: &[u8]) -> bool {
-    let Ok(Message::Lease(message)) = Message::decode(bytes) else {
-        return false;
-    };
-    let mut leases = Leases::new(OWN, 0, NOW);
-    leases.members([OWN, PEER].into(), [OWN, PEER].into(), NOW);
-    let window = lease::QuotaWindow {
-        id: lease::WindowId(7),
-        limit: 100,
-        start: NOW,
-        end: NOW + 60_000,
-    };
-    leases.spend(1, &window, 1, true, NOW);
-    leases.received(PEER, message, NOW);
-    leases.tick(NOW + 200);
-    leases.members([OWN].into(), [OWN, PEER].into(), NOW + 300);
-    leases.tick(NOW + 10_000);
-    true
 }
 
 /// A message of a peer, answered if it is a question, and taken by a node whose peer it is.

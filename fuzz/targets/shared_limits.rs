@@ -1,7 +1,7 @@
 //! What the nodes of a cluster tell each other about rate limits.
 
+use cluster::counters::CounterNode;
 use cluster::id::NodeId;
-use cluster::lease::{LimitPacket, LimitSharing};
 
 use super::FuzzTarget;
 
@@ -13,11 +13,11 @@ const NOW: u64 = 1_790_000_000_000;
 
 /// A frame about shared limits, from a connected node.
 fn limit_frame(bytes: &[u8]) -> bool {
-    let mut sharing = LimitSharing::new(OWN, 0, NOW);
-    sharing.members([PEER].into(), [OWN, PEER].into(), NOW);
+    let mut node = CounterNode::new(OWN, 0, NOW);
+    node.members([PEER].into(), [OWN, PEER].into(), NOW);
 
-    let is_decoded = sharing.received(PEER, LimitPacket::Frame(bytes.to_vec()), NOW);
-    sharing.tick(NOW + 300);
-    sharing.leases.take_unsaved(usize::MAX, NOW + 300);
+    let is_decoded = node.received(PEER, bytes, NOW);
+    node.tick(NOW + 300);
+    node.take_unsaved(usize::MAX, NOW + 300);
     is_decoded
 }

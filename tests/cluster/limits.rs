@@ -13,7 +13,7 @@ use super::link::LinkedCluster;
 use super::replicas::Replicas;
 use super::{Cluster, command, nodes, publish, text};
 
-/// After less than this time, a node asks again whether a used up limit has anything left.
+/// Within this time, a node asks a silent owner again, and copies of counts arrive.
 const USED_UP: Duration = Duration::from_millis(1_300);
 
 /// Sends a request and keeps the connection open. `None` if it ends without a response.
@@ -430,7 +430,7 @@ fn both_sides_of_a_partition_only_divide_the_rest_of_a_rate_limit() {
         large += exhaust(&two, &path);
         small += exhaust(&one, &path);
         let total = before + large + small;
-        // Less than a third of the rest is held back, as the large side also has its allowances.
+        // Less than a third of the rest is held back, as the large side also has its batches.
         let rest = limit - before;
         assert!(
             (rest * 2 / 3..=rest - held_back).contains(&large),
@@ -449,7 +449,7 @@ fn both_sides_of_a_partition_only_divide_the_rest_of_a_rate_limit() {
 }
 
 #[test]
-fn nodes_count_alone_while_the_owner_of_a_rate_limit_hangs() {
+fn nodes_allow_their_share_of_the_rest_while_the_owner_of_a_rate_limit_hangs() {
     let limit = 30;
     let cluster = Cluster::start(3);
     let upstream = Upstream::start("from upstream");
@@ -468,8 +468,9 @@ fn nodes_count_alone_while_the_owner_of_a_rate_limit_hangs() {
     all[owner].signal(nix::sys::signal::Signal::SIGSTOP);
     let response = rest[0].proxy.get("/limit");
     assert_eq!(response.status, 200);
-    // a third of the limit
-    assert_eq!(response.header("RateLimit-Remaining"), Some("9"));
+    // The node's share is a third of the 20 that are left. It may not have heard of the last few.
+    let remaining = response.header("RateLimit-Remaining");
+    assert!(matches!(remaining, Some("5" | "6" | "7")), "{remaining:?}");
     total += 1;
     // the successor takes over as soon as the owner counts as unreachable
     while nodes(rest[0]).iter().all(|node| node["alive"] != false) {
@@ -482,9 +483,8 @@ fn nodes_count_alone_while_the_owner_of_a_rate_limit_hangs() {
     let alone: f64 = metrics(&all, "troop_cluster_limits_local_only_total")
         .iter()
         .sum();
-    // each of the two nodes may have allowed a third of the limit alone
     assert!(
-        alone >= 1.0 && total <= limit + 2 * limit / 3,
+        alone >= 1.0 && total <= limit,
         "{total} of {limit}, {alone} counted alone"
     );
     assert!(total >= limit * 8 / 10, "{total} of {limit}");
@@ -635,8 +635,8 @@ fn limits_are_exact_while_two_nodes_only_reach_each_other_through_a_third() {
         assert_eq!(allowed_for(nodes, "/limit", client, 24), 10, "{client}");
     }
     for node in nodes {
-        let leases = node.metric("troop_cluster_limits_windows{role=\"held\"}");
-        assert_eq!(leases, 0.0, "slow clients need no leases");
+        let batches = node.metric("troop_cluster_limits_windows{role=\"held\"}");
+        assert_eq!(batches, 0.0, "slow clients need no batches");
     }
 }
 

@@ -23,6 +23,7 @@ mod hybrid;
 mod ipv6;
 mod joins;
 mod knowledge;
+mod limited_routes;
 mod limits;
 mod link;
 mod members;

@@ -106,24 +106,40 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
         alerts.any(|alert| alert["rule"] == "redis")
             && failed["data"][0]["reason"] == "rate-limiting: the counters are unavailable"
     });
+
+    // Redis has lost its data, and gets what the node has allowed alone. The first of these
+    // requests may have been on its way when the server was killed.
     server.restart();
+    wait_for("the requests of the outage are counted", || {
+        matches!(counted(&server), Some(19 | 20))
+    });
+    let remaining = || {
+        let response = node.proxy.get("/");
+        let left = limit(&response)
+            .1
+            .and_then(|left| left.parse::<usize>().ok());
+        left.filter(|_| response.status == 200)
+    };
     wait_for("the limit applies again", || {
-        limit(&node.proxy.get("/")) == (200, Some("998"))
+        remaining().is_some_and(|left| left < 981)
     });
 
     // If the server hangs, only the timeout can lead to a response.
     change(&node, &plugin, json!({"redis": {"timeout": 300}}));
+    let mut left = None;
     wait_for("the node has connected with the new timeout", || {
-        node.proxy.get("/").status == 200
+        left = remaining();
+        left.is_some()
     });
     server.signal(Signal::SIGSTOP);
     for tolerant in [false, true] {
         change(&node, &plugin, json!({"fault_tolerant": tolerant}));
-        for left in ["979", "978", "977", "976", "975"] {
-            let response = node.proxy.get("/");
-            match tolerant {
-                true => assert_eq!(limit(&response), (200, Some(left))),
-                false => assert_fails(&response),
+        for _ in 0..5 {
+            if tolerant {
+                left = left.map(|left| left - 1);
+                assert_eq!(remaining(), left);
+            } else {
+                assert_fails(&node.proxy.get("/"));
             }
         }
     }
@@ -132,7 +148,10 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
     });
     server.signal(Signal::SIGCONT);
     change(&node, &plugin, json!({"fault_tolerant": false}));
-    wait_for("Redis counts again", || node.proxy.get("/").status == 200);
+    wait_for("Redis counts again", || {
+        left = remaining();
+        left.is_some()
+    });
 
     let redis = json!({"password": "a-wrong-secret", "timeout": long_timeout});
     change(
@@ -140,7 +159,7 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
         &plugin,
         json!({"redis": redis, "fault_tolerant": true}),
     );
-    assert_eq!(limit(&node.proxy.get("/")), (200, Some("974")));
+    assert_eq!(remaining(), left.map(|left| left - 1));
     change(&node, &plugin, json!({"fault_tolerant": false}));
     assert_fails(&node.proxy.get("/"));
     change(
@@ -361,12 +380,12 @@ fn nodes_share_the_costs_that_upstreams_report() {
         assert!(ttl > 0 || is_ending, "{key}: {ttl}");
     }
 
-    // Without Redis, the node counts by itself.
+    // Without Redis, what was used stays used.
     server.kill();
     let response = nodes[0].proxy.get("/");
     assert_eq!(
         (response.status, remaining_videos(&response)),
-        (200, Some("3"))
+        (429, Some("0"))
     );
     assert!(response.header("X-Kong-Limit").is_none());
 }

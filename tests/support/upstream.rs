@@ -30,7 +30,16 @@ impl Upstream {
 
     /// Responds to each request with what `respond` returns.
     pub fn respond(respond: impl Fn(&Request) -> Response + Send + Sync + 'static) -> Self {
-        Self::serve(move |request, connection| {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+        Self::respond_at(listener, respond)
+    }
+
+    /// Like [`Self::respond`], on this socket.
+    pub fn respond_at(
+        listener: TcpListener,
+        respond: impl Fn(&Request) -> Response + Send + Sync + 'static,
+    ) -> Self {
+        Self::serve_at(listener, move |request, connection| {
             connection.write_all(&respond(request).to_bytes(&request.method))
         })
     }

@@ -1,6 +1,6 @@
 //! The task that runs the node's state machine: passes events to it and executes its actions.
 
-pub(super) mod limit_frames;
+pub(super) mod counter_frames;
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -14,7 +14,7 @@ use troop_base::log_throttle::LogThrottle;
 
 use super::conflict_log::ConflictLogWriter;
 use super::{
-    Call, ClusterConfig, ClusterStartError, LeaseHandle, NetworkStats, Overview, QueryHandle,
+    Call, ClusterConfig, ClusterCounters, ClusterStartError, NetworkStats, Overview, QueryHandle,
     Storage,
 };
 use crate::contact::{Refusal, Vacancy};
@@ -23,7 +23,6 @@ use crate::engine::{
     StoredState, Unready,
 };
 use crate::id::{NodeId, RecordKey};
-use crate::lease::LeaseMessage;
 use crate::lineage::ORIGIN;
 use crate::membership::{self, GossipReceiver, GossipSender, Member, Membership};
 use crate::mesh::{self, Mesh, wall_millis};
@@ -67,7 +66,7 @@ pub(super) struct Driver {
     own: Member,
     ready: ReadinessSenders,
     changes: broadcast::Sender<Arc<Vec<RecordChange>>>,
-    leases: LeaseHandle,
+    counters: Arc<ClusterCounters>,
     queries: QueryHandle,
     /// Connected peers, since when, and those that are alive according to gossip. Live nodes are in
     /// both.
@@ -117,7 +116,7 @@ impl Driver {
         generation: u64,
         ready: ReadinessSenders,
         changes: broadcast::Sender<Arc<Vec<RecordChange>>>,
-        leases: LeaseHandle,
+        counters: Arc<ClusterCounters>,
         queries: QueryHandle,
     ) -> Result<Self, ClusterStartError> {
         let mut engine = Engine::new(config.engine.clone(), stored);
@@ -155,7 +154,7 @@ impl Driver {
             own,
             ready,
             changes,
-            leases,
+            counters,
             queries,
             connected: BTreeMap::new(),
             alive: BTreeMap::new(),
@@ -191,7 +190,7 @@ impl Driver {
         let Some(mut results) = self.results.take() else {
             return;
         };
-        let mut mesh_events = limit_frames::connect(self.leases.clone(), mesh_events);
+        let mut mesh_events = counter_frames::connect(Arc::clone(&self.counters), mesh_events);
         self.start(&mut results).await;
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -232,7 +231,7 @@ impl Driver {
                     self.no_gossip_until) => self.restart_gossip(&reason).await,
             }
             let left = self.stopping.as_ref().is_some_and(|(_, since)| {
-                self.leases.has_stopped() || since.elapsed() >= LEAVE_TIMEOUT
+                self.counters.has_stopped() || since.elapsed() >= LEAVE_TIMEOUT
             });
             let conflicts_saved = self
                 .conflict_log
@@ -242,7 +241,7 @@ impl Driver {
                 && self.running_tasks == 0
                 && let Some((stopping, _)) = self.stopping.take_if(|_| left)
             {
-                if !self.leases.has_stopped() {
+                if !self.counters.has_stopped() {
                     tracing::warn!("timed out saving the counts of rate limits");
                 }
                 let _ = stopping.send(());
@@ -290,17 +289,9 @@ impl Driver {
         self.show_ready();
     }
 
-    /// Updates the live nodes, the members, and since when this node is one.
-    fn update_leases(&self) {
-        let own = self
-            .engine
-            .replica()
-            .get(&RecordKey::new(MEMBER, self.config.mesh.node.to_string()));
-        if let Some(own) = own.filter(|own| own.is_alive()) {
-            self.leases.joined(own.born.millis());
-        }
-        self.leases
-            .members(self.quota_nodes.clone(), self.engine.members());
+    /// Tells the counters about the live nodes and the members.
+    fn update_counters(&self) {
+        (self.counters).members(self.quota_nodes.clone(), self.engine.members());
     }
 
     /// Updates the mesh after members have changed.
@@ -308,7 +299,7 @@ impl Driver {
         self.mesh.set_members(self.engine.members());
         self.mesh.set_lineage(self.engine.lineage());
         self.mesh.revoke(self.engine.forgotten());
-        self.update_leases();
+        self.update_counters();
     }
 
     /// Updates the live nodes for rate limits. A restarted node must ask others about its former
@@ -322,7 +313,7 @@ impl Driver {
             .collect();
         if quota_nodes != self.quota_nodes {
             self.quota_nodes = quota_nodes;
-            self.update_leases();
+            self.update_counters();
         }
     }
 
@@ -486,7 +477,10 @@ impl Driver {
             }
             Call::Stop(reply) => {
                 self.stopping = Some((reply, Instant::now()));
-                self.leases.leave();
+                self.counters.leave();
+                for node in self.connected.keys() {
+                    self.mesh.sender().message(*node, &Message::STOPPING);
+                }
                 self.handle_event(Event::Stop).await;
             }
         }
@@ -506,14 +500,9 @@ impl Driver {
             }
             mesh::MeshEvent::Message {
                 from,
-                message: Message::Lease(message),
+                message: Message::Stopping(_),
                 ..
-            } => {
-                if matches!(message, LeaseMessage::Leave { .. }) {
-                    self.handle_event(Event::Stopping(from)).await;
-                }
-                self.leases.received(from, message);
-            }
+            } => self.handle_event(Event::Stopping(from)).await,
             mesh::MeshEvent::Message {
                 from,
                 message:

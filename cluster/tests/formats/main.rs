@@ -11,9 +11,9 @@ use std::path::Path;
 use bincode::error::DecodeError;
 use chitchat::Serializable;
 use cluster::clock::Stamp;
+use cluster::counters::{self, CounterNode};
 use cluster::engine::{Absence, Meta, NodeState, StoredContact};
 use cluster::id::NodeId;
-use cluster::lease::{self, LeaseMessage, WindowId};
 use cluster::membership;
 use cluster::mesh::ca::JoinToken;
 use cluster::mesh::frame::{Frame, Greeting, PROTOCOL};
@@ -51,8 +51,7 @@ fn what_nodes_send_only_changes_with_the_protocol() {
         assert_eq!(Frame::decode(&frame.encode()[4..]).expect("a frame"), frame);
         lines.push(format!("frame {}", hex(&frame.encode())));
     }
-    let leases = samples::leases().into_iter().map(Message::Lease);
-    for message in samples::messages().into_iter().chain(leases) {
+    for message in samples::messages() {
         assert_eq!(
             Message::decode(&message.encode()).expect("a message"),
             message
@@ -73,7 +72,7 @@ fn what_nodes_send_only_changes_with_the_protocol() {
 fn what_all_nodes_must_compute_alike_only_changes_with_the_protocol() {
     let record = samples::record();
     let nodes = (1..=5).map(NodeId).collect();
-    let owners = (0..32).flat_map(|id| lease::owner_and_successor(WindowId(id), &nodes).0);
+    let owners = (0..32).flat_map(|client| counters::owner_and_successor(client, &nodes)[0]);
     let secret = "a secret with more than enough characters".to_owned();
     let authority = certify(&[secret], NodeId(1)).expect("a certificate").ca;
     let (_, authority) = x509_parser::pem::parse_x509_pem(authority.as_bytes()).expect("PEM");
@@ -100,17 +99,31 @@ fn every_type_of_message_has_a_sample() {
     }
     assert!(ends_before::<Frame>(samples::frames().len()));
     assert!(ends_before::<Message>(samples::messages().len()));
-    assert!(ends_before::<LeaseMessage>(samples::leases().len()));
 }
 
 /// The version of records also covers what is stored beside them.
 #[test]
 fn what_nodes_store_only_changes_with_the_format_of_records() {
-    let (record, meta, totals) = (samples::record(), samples::meta(), samples::totals());
+    let (record, meta) = (samples::record(), samples::meta());
     assert_eq!(Record::decode(&record.encode()).expect("a record"), record);
     assert_eq!(Meta::decode(&meta.encode()).expect("metadata"), meta);
-    let encoded_totals = lease::encode_totals(&totals);
-    assert_eq!(lease::decode_totals(&encoded_totals), Some(totals));
+
+    // A window with one lease, of which 1 wasn't returned.
+    let (encoded_totals, mut node) = (
+        [20, 21, 22, 23, 1, 24, 26, 25],
+        CounterNode::new(NodeId(1), 0, 0),
+    );
+    assert!(node.restore(&encoded_totals, 0));
+    let window = troop_ratelimit::Window {
+        id: 20,
+        group: 0,
+        client: None,
+        limit: 21,
+        start: 22,
+        end: 23,
+    };
+    assert_eq!(node.used(&window), 1);
+
     let mut lines = vec![
         format!("record {}", hex(&record.encode())),
         format!("meta {}", hex(&meta.encode())),

@@ -4,7 +4,6 @@
 use cluster::clock::Stamp;
 use cluster::engine::{Meta, Suspect};
 use cluster::id::{NodeId, RecordKey};
-use cluster::lease::{LeaseMessage, QuotaTotals, QuotaWindow, WindowId, WindowTotals};
 use cluster::mesh::ca::{CertificateAndKey, JoinToken};
 use cluster::mesh::frame::{Frame, Hello};
 use cluster::record::{Claim, Record, RecordVersion};
@@ -70,25 +69,6 @@ pub fn meta() -> Meta {
         last_write: None,
         min_time: None,
     }
-}
-
-pub fn totals() -> WindowTotals {
-    let window = QuotaWindow {
-        id: WindowId(20),
-        limit: 21,
-        start: 22,
-        end: 23,
-    };
-    (
-        window,
-        vec![(
-            NodeId(24),
-            QuotaTotals {
-                granted: 26,
-                returned: 25,
-            },
-        )],
-    )
 }
 
 pub fn join_token() -> JoinToken {
@@ -210,7 +190,7 @@ pub fn messages() -> Vec<Message> {
             digest,
             seen: seen(),
         },
-        Message::Lease(LeaseMessage::LeaveAck { number: 1 }),
+        Message::STOPPING,
         Message::ReleaseClaim { stamp: stamp(1) },
         Message::Query {
             ticket,
@@ -221,44 +201,5 @@ pub fn messages() -> Vec<Message> {
             ticket,
             body: Some(vec![3]),
         },
-    ]
-}
-
-pub fn leases() -> Vec<LeaseMessage> {
-    let windows = vec![totals()];
-    let (window, rows) = totals();
-    let (number, id, totals) = (10, window.id, rows[0].1);
-    vec![
-        LeaseMessage::Request {
-            number,
-            window,
-            need: 2,
-            is_count: true,
-            totals,
-        },
-        LeaseMessage::Grant {
-            number,
-            id,
-            amount: 2,
-            left: -3,
-            outstanding: 4,
-            totals,
-        },
-        LeaseMessage::Recall { window },
-        LeaseMessage::Return {
-            id,
-            totals,
-            rows: rows.clone(),
-        },
-        LeaseMessage::Overspent { window, totals },
-        LeaseMessage::ReplicateTotals {
-            number,
-            window,
-            rows,
-        },
-        LeaseMessage::TotalsAck { number, id },
-        LeaseMessage::BulkTotals(windows.clone()),
-        LeaseMessage::Leave { number, windows },
-        LeaseMessage::LeaveAck { number },
     ]
 }

@@ -7,8 +7,8 @@
 use std::ops::Range;
 
 use cluster::id::NodeId;
-use cluster::lease::CountQuestion;
 use rand::RngExt;
+use troop_ratelimit::TakeRequest;
 
 use crate::world::World;
 
@@ -21,7 +21,7 @@ const FLOODED_PLUGIN: u32 = 2;
 struct History {
     world: World,
     /// The clients of the quiet plugin, and how many of their requests were allowed.
-    clients: Vec<(CountQuestion, u64)>,
+    clients: Vec<(TakeRequest, u64)>,
     /// The seed and the events so far, for the message of a failure.
     story: String,
 }
@@ -116,11 +116,14 @@ impl History {
         self.world.mend();
     }
 
+    /// The node returns the client's batch when that has been idle for a while.
     fn be_fast(&mut self) {
         let number = self.world.rng.random_range(0..self.clients.len());
         let (node, (client, used)) = (self.world.any_node(), &mut self.clients[number]);
-        *used += u64::from(self.world.request_with_lease(node, client));
+        self.world.speed_up(node, client);
+        *used += u64::from(self.world.request(node, client));
         assert!(*used <= LIMIT, "client {number} got {used}: {}", self.story);
+        self.world.wait(3_000);
     }
 
     /// Each client of the flood counts more than some of the quiet ones.
@@ -133,10 +136,10 @@ impl History {
         }
         self.world.wait(1_000);
 
-        for leases in self.world.nodes.values().map(|node| &node.sharing.leases) {
+        for counters in self.world.nodes.values().map(|node| &node.counters) {
             let most = MAX_COUNTERS + self.clients.len();
-            assert!(leases.windows().1 <= most, "{}", self.story);
-            assert!(leases.stats().overflow > 0, "{}", self.story);
+            assert!(counters.counters() <= most, "{}", self.story);
+            assert!(counters.events().overflow > 0, "{}", self.story);
         }
     }
 }

@@ -2,14 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use cluster::counters::{CounterAction, CounterNode, MAX_COUNTERS};
 use cluster::id::NodeId;
-use cluster::lease::{
-    CountQuestion, CountVerdict, Decision, LimitPacket, LimitSharing, MAX_COUNTERS, QuotaWindow,
-    SharingAction, WindowId, WindowLabel,
-};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
+use troop_ratelimit::{Limit, TakeRequest, TakeResponse, Window};
 
 /// How long a packet takes, in milliseconds. Time advances in these steps.
 pub const HOP: u64 = 5;
@@ -18,13 +16,13 @@ const YEAR: u64 = 365 * 24 * 3_600_000;
 pub type Disk = BTreeMap<u128, Vec<u8>>;
 
 pub struct Node {
-    pub sharing: LimitSharing,
+    pub counters: CounterNode,
     disk: Disk,
     /// The peers to which the node believes it is connected, and when it next notices changes.
     connected: BTreeSet<NodeId>,
     notices_at: Option<u64>,
     is_paused: bool,
-    inbox: VecDeque<(u64, NodeId, LimitPacket)>,
+    inbox: VecDeque<(u64, NodeId, Vec<u8>)>,
 }
 
 pub struct World {
@@ -35,9 +33,10 @@ pub struct World {
     pub max_counters: usize,
     /// All frames that were sent.
     pub frames: Vec<Vec<u8>>,
+    /// If this is set, frames are lost at random.
+    pub loses_one_in: Option<u32>,
     cuts: BTreeSet<(NodeId, NodeId)>,
-    verdicts: BTreeMap<u64, CountVerdict>,
-    decisions: BTreeMap<u64, bool>,
+    responses: BTreeMap<u64, Option<TakeResponse>>,
     tickets: u64,
 }
 
@@ -51,8 +50,8 @@ impl World {
             max_counters: MAX_COUNTERS,
             frames: Vec::new(),
             cuts: BTreeSet::new(),
-            verdicts: BTreeMap::new(),
-            decisions: BTreeMap::new(),
+            responses: BTreeMap::new(),
+            loses_one_in: None,
             tickets: 0,
         }
     }
@@ -87,17 +86,16 @@ impl World {
     }
 
     pub fn start(&mut self, id: NodeId, disk: Disk) {
-        let mut sharing = LimitSharing::new(id, self.rng.random(), self.now);
-        sharing.leases.set_max_counters(self.max_counters);
+        let mut counters = CounterNode::new(id, self.rng.random(), self.now);
+        counters.set_max_counters(self.max_counters);
         for stored in disk.values() {
-            assert!(sharing.leases.restore(stored, self.now));
+            assert!(counters.restore(stored, self.now));
         }
 
         self.members.insert(id);
-        sharing.leases.joined(self.now);
-        sharing.members(BTreeSet::new(), self.members.clone(), self.now);
+        counters.members(BTreeSet::new(), self.members.clone(), self.now);
         let node = Node {
-            sharing,
+            counters,
             disk,
             connected: BTreeSet::new(),
             notices_at: None,
@@ -112,7 +110,7 @@ impl World {
     pub fn save(&mut self, id: NodeId) -> Disk {
         let now = self.now;
         let node = self.node(id);
-        for (_, window, bytes) in node.sharing.leases.take_unsaved(usize::MAX, now).0 {
+        for (_, window, bytes) in node.counters.take_unsaved(usize::MAX, now).0 {
             node.disk.insert(window, bytes);
         }
         node.disk.retain(|_, bytes| !bytes.is_empty());
@@ -132,7 +130,7 @@ impl World {
     pub fn stop(&mut self, ids: &[NodeId]) -> BTreeMap<NodeId, Disk> {
         let began = self.now;
         for id in ids {
-            self.node(*id).sharing.leave(began);
+            self.node(*id).counters.leave(began);
         }
 
         let mut disks = BTreeMap::new();
@@ -140,11 +138,10 @@ impl World {
             assert!(self.now < began + 2_000, "the handover doesn't end");
             self.wait(HOP);
 
-            let is_late = self.now > began + 500;
             for id in ids {
-                if let Some(Node { sharing, .. }) = self.nodes.get(id)
-                    && sharing.has_handed_over()
-                    && (sharing.leases.has_left() || is_late)
+                if let Some(Node { counters, .. }) = self.nodes.get(id)
+                    && counters.has_handed_over()
+                    && counters.has_sent_adjustments()
                 {
                     disks.insert(*id, self.save(*id));
                     self.crash(*id);
@@ -197,22 +194,22 @@ impl World {
     fn run(&mut self, id: NodeId) {
         let now = self.now;
         let mut node = self.nodes.remove(&id).expect("a running node");
-        node.sharing.wake(now);
+        node.counters.wake(now);
 
         if node.notices_at.take_if(|at| *at <= now).is_some() {
             let running = self.nodes.iter().filter(|(_, other)| !other.is_paused);
             node.connected = running.map(|(other, _)| *other).collect();
             node.connected
                 .retain(|other| !self.cuts.contains(&(id, *other)));
-            node.sharing
+            node.counters
                 .members(node.connected.clone(), self.members.clone(), now);
         }
 
         while let Some((_, from, packet)) = node.inbox.pop_front_if(|(at, ..)| *at <= now) {
-            assert!(node.sharing.received(from, packet, now));
+            assert!(node.counters.received(from, &packet, now));
         }
-        if now.is_multiple_of(if node.sharing.is_at_rest() { 500 } else { 20 }) {
-            node.sharing.tick(now);
+        if now.is_multiple_of(if node.counters.is_at_rest() { 500 } else { 20 }) {
+            node.counters.tick(now);
         }
 
         self.nodes.insert(id, node);
@@ -221,30 +218,23 @@ impl World {
 
     fn execute(&mut self, id: NodeId) {
         let now = self.now;
-        for action in self.node(id).sharing.take_actions(now) {
+        for action in self.node(id).counters.take_actions(now) {
             match action {
-                SharingAction::Send { to, packet } => {
-                    if let LimitPacket::Frame(frame) | LimitPacket::Reply(frame) = &packet {
-                        self.frames.push(frame.clone());
-                    }
-                    self.post(id, to, packet);
+                CounterAction::Send { to, frame, .. } => {
+                    self.frames.push(frame.clone());
+                    self.post(id, to, frame);
                 }
-                SharingAction::Decide {
-                    ticket, allowed, ..
-                } => {
-                    self.decisions.insert(ticket, allowed);
-                }
-                SharingAction::Verdict {
-                    ticket, verdict, ..
-                } => {
-                    self.verdicts.insert(ticket, verdict);
-                }
+                CounterAction::Respond {
+                    ticket, response, ..
+                } => drop(self.responses.insert(ticket, response)),
             }
         }
     }
 
-    fn post(&mut self, from: NodeId, to: NodeId, packet: LimitPacket) {
-        if self.nodes[&from].connected.contains(&to)
+    fn post(&mut self, from: NodeId, to: NodeId, packet: Vec<u8>) {
+        let is_lost = (self.loses_one_in).is_some_and(|frames| self.rng.random_ratio(1, frames));
+        if !is_lost
+            && self.nodes[&from].connected.contains(&to)
             && !self.cuts.contains(&(from, to))
             && let Some(node) = self.nodes.get_mut(&to)
         {
@@ -252,78 +242,114 @@ impl World {
         }
     }
 
-    /// A new client of this plugin, with a window for each limit.
-    pub fn client(&mut self, plugin: u32, limits: &[u64]) -> CountQuestion {
-        let label = WindowLabel {
+    /// The request of a new client of this plugin, with a window for each limit.
+    pub fn client(&mut self, plugin: u32, limits: &[u64]) -> TakeRequest {
+        let client = Some(self.rng.random_range(1..u32::MAX));
+        let windows = limits.iter().map(|limit| Window {
+            id: self.rng.random(),
             group: plugin,
-            client: self.rng.random_range(1..u32::MAX),
-        };
-        let windows = limits.iter().map(|limit| QuotaWindow {
-            id: WindowId(self.rng.random()),
+            client,
             limit: *limit,
             start: 0,
             end: YEAR,
         });
-        CountQuestion {
-            label,
-            windows: windows.collect(),
+        TakeRequest {
+            limits: windows.map(Limit::fixed).collect(),
+            cost: 1,
+            at: 0,
+            has_penalty: false,
+            is_estimate: false,
         }
     }
 
-    /// Sends the request of a slow client, and returns its ticket.
-    pub fn ask(&mut self, id: NodeId, client: &CountQuestion) -> u64 {
+    pub fn owner(&self, client: &TakeRequest) -> NodeId {
+        let node = self.nodes.values().next().expect("a node");
+        let owner = node.counters.owner_of(&client.limits[0].window);
+        owner.expect("an owner")
+    }
+
+    pub fn all_but(&self, node: NodeId) -> Vec<NodeId> {
+        self.ids().into_iter().filter(|id| *id != node).collect()
+    }
+
+    /// Sends a request as a worker does, and returns its ticket.
+    pub fn ask(&mut self, id: NodeId, client: &TakeRequest) -> u64 {
         self.tickets += 1;
         let (ticket, now) = (self.tickets, self.now);
-        self.node(id).sharing.wake(now);
-        self.node(id).sharing.ask(ticket, client.clone(), now);
-        self.execute(id);
+        let counters = &mut self.node(id).counters;
+
+        if let Some(response) = counters.batches().spend(client) {
+            self.responses.insert(ticket, Some(response));
+        } else {
+            counters.wake(now);
+            counters.take(ticket, client.clone(), now);
+            self.execute(id);
+        }
         ticket
     }
 
-    pub fn verdict(&mut self, ticket: u64) -> CountVerdict {
+    /// Waits for the result of a request, which is `None` if no owner has decided.
+    pub fn response(&mut self, ticket: u64) -> Option<TakeResponse> {
         let deadline = self.now + 2_000;
         loop {
-            if let Some(verdict) = self.verdicts.remove(&ticket) {
-                return verdict;
+            if let Some(response) = self.responses.remove(&ticket) {
+                return response;
             }
-            assert!(self.now < deadline, "the question has no verdict");
+            assert!(self.now < deadline, "the request has no result");
             self.wait(HOP);
         }
     }
 
-    /// Returns whether a slow client's request is allowed.
-    pub fn request(&mut self, id: NodeId, client: &CountQuestion) -> bool {
+    pub fn is_allowed(&mut self, ticket: u64) -> bool {
+        self.response(ticket).is_some_and(|it| it.is_allowed)
+    }
+
+    /// Returns whether a request is allowed.
+    pub fn request(&mut self, id: NodeId, client: &TakeRequest) -> bool {
         let ticket = self.ask(id, client);
-        match self.verdict(ticket) {
-            CountVerdict::Counted(_) => true,
-            CountVerdict::UseLeases => self.request_with_lease(id, client),
-            CountVerdict::Rejected(_) | CountVerdict::Undecided => false,
+        self.is_allowed(ticket)
+    }
+
+    /// Makes a client fast on a node without using any of its limit, so that it gets a batch.
+    pub fn speed_up(&mut self, id: NodeId, client: &TakeRequest) {
+        let free = TakeRequest {
+            cost: 0,
+            ..client.clone()
+        };
+        let tickets = [(); 32].map(|()| self.ask(id, &free));
+        for ticket in tickets {
+            self.response(ticket);
         }
     }
 
-    /// Returns whether a fast client's request is allowed. The client has a single window.
-    pub fn request_with_lease(&mut self, id: NodeId, client: &CountQuestion) -> bool {
-        self.tickets += 1;
-        let (ticket, now, window) = (self.tickets, self.now, client.windows[0]);
-        let node = self.node(id);
-        node.sharing.leases.label(window.id, client.label);
-
-        let (decision, actions) = node.sharing.leases.spend(ticket, &window, 1, false, now);
-        node.sharing.forward(actions);
-        self.execute(id);
-
-        while decision == Decision::Wait && self.now < now + 500 {
-            if let Some(is_allowed) = self.decisions.remove(&ticket) {
-                return is_allowed;
-            }
-            self.wait(HOP);
+    /// Adds a cost or a refund to all windows of a client.
+    pub fn adjust(&mut self, id: NodeId, client: &TakeRequest, amount: i64) {
+        let now = self.now;
+        for window in client.windows() {
+            self.node(id).counters.adjust(*window, amount, now);
         }
-        self.node(id).sharing.leases.give_up(window.id, ticket);
-        decision == Decision::Allowed
+        self.execute(id);
+    }
+
+    /// The exact count of a client's first window.
+    pub fn used(&mut self, client: &TakeRequest) -> i64 {
+        let read = TakeRequest {
+            cost: 0,
+            is_estimate: false,
+            ..client.clone()
+        };
+        let node = self.any_node();
+        let ticket = self.ask(node, &read);
+        self.response(ticket).expect("a response").counts[0].used
+    }
+
+    /// Sends requests to one node, one after the other. Returns how many were allowed.
+    pub fn serve_on(&mut self, id: NodeId, client: &TakeRequest, requests: u64) -> u64 {
+        (0..requests).filter(|_| self.request(id, client)).count() as u64
     }
 
     /// Sends requests to random nodes, one after the other. Returns how many were allowed.
-    pub fn serve(&mut self, client: &CountQuestion, requests: u64) -> u64 {
+    pub fn serve(&mut self, client: &TakeRequest, requests: u64) -> u64 {
         let mut allowed = 0;
         for _ in 0..requests {
             let node = self.any_node();

@@ -1,29 +1,31 @@
-//! Runs the leases of a node, as the rate-limit actor does in a gateway.
+//! Runs the counters of a node, as the rate-limit actor does in a gateway.
 
-use cluster::lease::{Decision, QuotaWindow};
-use cluster::{Handle, LeaseKeeper, LeaseQuestion};
-use tokio::sync::oneshot;
+use std::sync::Arc;
+
+use cluster::{ClusterCounters, Handle};
 use tokio::time::timeout;
+use troop_ratelimit::{Limit, SharedCounters, TakeRequest, Window};
 
-pub fn run_leases(node: &Handle) {
-    let (keeper, leases) = (node.lease_keeper(), node.leases().clone());
+pub fn run_counters(node: &Handle) {
+    let counters = Arc::clone(node.counters());
     tokio::spawn(async move {
-        while !leases.has_stopped() {
-            let _ = timeout(LeaseKeeper::TICK, leases.woken()).await;
-            keeper.lock().advance();
+        while !counters.has_stopped() {
+            let _ = timeout(ClusterCounters::TICK, counters.woken()).await;
+            counters.advance();
         }
     });
 }
 
-/// Decides a request that costs 1.
-pub async fn spend(node: &Handle, window: &QuotaWindow) -> Decision {
-    let (reply_to, reply) = oneshot::channel();
-    let keeper = node.lease_keeper();
-    keeper.lock().advance();
-    keeper
-        .lock()
-        .decide(window, LeaseQuestion::Spend(1), reply_to);
-
-    let reply = timeout(crate::PATIENCE, reply).await.expect("a decision");
-    reply.expect("a running node").accept().0
+/// Returns whether a request that costs 1 is allowed, or `None` if no owner decides.
+pub async fn spend(node: &Handle, window: &Window) -> Option<bool> {
+    let request = TakeRequest {
+        limits: vec![Limit::fixed(*window)],
+        cost: 1,
+        at: crate::cluster_time(),
+        has_penalty: false,
+        is_estimate: false,
+    };
+    let counters: &dyn SharedCounters = &**node.counters();
+    let response = counters.ask(&request, crate::PATIENCE).await;
+    response.map(|response| response.is_allowed)
 }

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use cluster::ClusterError;
 use cluster::engine::{Acks, Rejection};
 use cluster::id::RecordKey;
-use cluster::lease::{Decision, QuotaWindow, WindowId};
 use support::{TestCluster, draft, named, until};
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -317,8 +316,10 @@ async fn a_limit_holds_across_nodes() {
     let cloud = TestCluster::start(3).await;
     let end = cluster_time() + 3_600_000;
     for limit in [10, 100, 1_000] {
-        let window = QuotaWindow {
-            id: WindowId(limit.into()),
+        let window = troop_ratelimit::Window {
+            id: limit.into(),
+            group: 1,
+            client: Some(limit as u32),
             limit,
             start: 0,
             end,
@@ -331,20 +332,16 @@ async fn a_limit_holds_across_nodes() {
         let decisions = tasks.join_all().await;
         let allowed = decisions
             .iter()
-            .filter(|decision| **decision == Decision::Allowed)
+            .filter(|decision| **decision == Some(true))
             .count();
-        assert!(
-            decisions
-                .iter()
-                .all(|decision| *decision != Decision::Unanswered)
-        );
+        assert!(decisions.iter().all(|decision| decision.is_some()));
 
-        // The owner only waits 100 ms for quota that it recalls. A node that responds later keeps
-        // its quota for further requests.
+        // The owner only waits 200 ms for a batch that it recalls. A node that responds later keeps
+        // its batch for further requests.
         let allowed = Cell::new(allowed as u64);
         until("the whole limit is used", async || {
             for node in &cloud.nodes {
-                while limits::spend(&node.handle, &window).await == Decision::Allowed {
+                while limits::spend(&node.handle, &window).await == Some(true) {
                     allowed.set(allowed.get() + 1);
                     assert!(allowed.get() <= limit, "more than {limit} are allowed");
                 }

@@ -245,7 +245,7 @@ async fn run(
     let node = cluster::start(config, storage.clone())
         .await
         .expect("a node");
-    crate::limits::run_leases(&node);
+    crate::limits::run_counters(&node);
     node
 }
 

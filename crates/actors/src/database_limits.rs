@@ -7,17 +7,16 @@
 mod inherited;
 
 use std::collections::HashMap;
-use std::future::ready;
-use std::hash::BuildHasherDefault;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
+use ahash::{AHashMap, RandomState};
 use parking_lot::{Mutex, RwLock};
 use troop_base::census::FollowerCensus;
 use troop_base::eviction::{self, EvictionCandidate};
-use troop_runtime::services::counters::{CounterKey, KeyHasher, Moment};
-use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaFuture, QuotaOutcome};
+use troop_ratelimit::{Counts, Division, SharedCounters, TakeRequest, TakeResponse, Window};
+use troop_runtime::services::counters::Moment;
 use troop_store::postgres::{CountExchange, CountingPeers, PostgresStore, SharedWindow};
 
 use self::inherited::InheritedCounts;
@@ -31,9 +30,8 @@ const MAX_WINDOWS: usize = 4096;
 /// give that node the time to write its counts, and the last one reads them.
 const EXCHANGES_BEFORE_RELEASE: usize = 4;
 
-type WindowShard = HashMap<CounterKey, OpenWindow, BuildHasherDefault<KeyHasher>>;
-/// The counts of each window, and what is held back of its limit.
-type NameShard = HashMap<u128, (Weak<SharedWindow>, i64)>;
+/// The windows by their IDs.
+type WindowShard = AHashMap<u128, OpenWindow>;
 
 /// The name of a window, its end in milliseconds since the Unix epoch, and its count.
 pub type SavedCount = (u128, (u64, i64));
@@ -41,17 +39,13 @@ pub type SavedCount = (u128, (u64, i64));
 /// A window that this node has used.
 struct OpenWindow {
     limit: u64,
+    group: u32,
     counts: Arc<SharedWindow>,
     /// The share of the followers and other nodes that are cut off.
     held_back: i64,
 }
 
 impl OpenWindow {
-    /// The count up to which this node may go.
-    fn cap(&self) -> u64 {
-        self.limit.saturating_add_signed(-self.held_back)
-    }
-
     /// The count times its share of the limit, in millionths. Both large quotas and small ones that
     /// are used up are worth keeping.
     fn weight(&self) -> i64 {
@@ -62,9 +56,8 @@ impl OpenWindow {
 /// The windows of all limits that this node has used.
 pub struct DatabaseLimits {
     shards: Box<[RwLock<WindowShard>]>,
-    /// The same counts by name, as followers use a window under another key than this node does.
-    by_name: Box<[Mutex<NameShard>]>,
-    has_followers: AtomicBool,
+    /// This selects a shard, so that no client can aim at one.
+    hasher: RandomState,
     census: RwLock<FollowerCensus>,
     peers: RwLock<CountingPeers>,
     /// The number of exchanges until shares are released, plus one. It is 0 if none is due.
@@ -85,8 +78,7 @@ impl Default for DatabaseLimits {
     fn default() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
-            by_name: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            has_followers: AtomicBool::new(false),
+            hasher: RandomState::new(),
             census: RwLock::default(),
             peers: RwLock::default(),
             release_countdown: AtomicUsize::new(0),
@@ -155,20 +147,13 @@ impl DatabaseLimits {
         let Some(restored) = self.restored.as_ref().filter(|_| !added.is_empty()) else {
             return;
         };
-        let added: HashMap<_, _> = added.iter().copied().collect();
-
-        // No window may open in between, or it would miss its amount.
-        let _shards = Vec::from_iter(self.shards.iter().map(RwLock::read));
-        for (name, (_, amount)) in &added {
-            let names = self.names(*name).lock();
-            if let Some(counts) = names.get(name).and_then(|(counts, _)| counts.upgrade()) {
-                counts.own.fetch_add(*amount, Ordering::Relaxed);
+        for &(id, (end, amount)) in added {
+            // The window may not open in between, or it would miss its amount.
+            let shard = self.shard(id).read();
+            if let Some(window) = shard.get(&id) {
+                window.counts.own.fetch_add(amount, Ordering::Relaxed);
             }
-        }
-
-        let mut restored = restored.write();
-        for (name, (end, amount)) in added {
-            restored.entry(name).or_insert((end, 0)).1 += amount;
+            restored.write().entry(id).or_insert((end, 0)).1 += amount;
         }
         self.has_added.store(true, Ordering::Release);
     }
@@ -178,31 +163,25 @@ impl DatabaseLimits {
         self.has_added.swap(false, Ordering::Acquire)
     }
 
-    fn names(&self, name: u128) -> &Mutex<NameShard> {
-        &self.by_name[name as usize % SHARDS]
-    }
-
-    fn open(&self, window: &LimitWindow) -> OpenWindow {
-        let mut names = self.names(window.name).lock();
-        if names.len() == names.capacity() {
-            // Before a shard grows, it forgets the windows that have been deleted.
-            names.retain(|_, (counts, _)| counts.strong_count() > 0);
-            let wanted = names.len() + names.len() / 4;
-            names.shrink_to(wanted);
-            let room = wanted - names.len();
-            names.reserve(room);
+    /// The counts of a window, and what is held back of its limit. This opens it if necessary.
+    fn open(&self, window: &Window) -> (Arc<SharedWindow>, i64) {
+        let shard = self.shard(window.id);
+        if let Some(open) = (shard.read().get(&window.id)).filter(|it| it.limit == window.limit) {
+            return (Arc::clone(&open.counts), open.held_back);
         }
 
-        let known = names.get(&window.name);
-        let known = known.and_then(|(counts, held_back)| Some((counts.upgrade()?, *held_back)));
-        let (counts, held_back) = known.unwrap_or_else(|| self.first_counts(window));
-
-        names.insert(window.name, (Arc::downgrade(&counts), held_back));
-        OpenWindow {
-            limit: window.limit,
-            counts,
-            held_back,
+        let mut shard = shard.write();
+        if shard.len() >= MAX_WINDOWS && !shard.contains_key(&window.id) {
+            self.evict(&mut shard);
         }
+        let open = shard.entry(window.id);
+        let open = open.or_insert_with(|| self.first_counts(window));
+
+        // The configuration may have changed.
+        if std::mem::replace(&mut open.limit, window.limit) != window.limit {
+            open.held_back = self.share_of_cut_off(window.limit, total(&open.counts));
+        }
+        (Arc::clone(&open.counts), open.held_back)
     }
 
     /// Without `peers`, this node is cut off from all that it has known.
@@ -252,10 +231,6 @@ impl DatabaseLimits {
             for window in shard.write().values_mut() {
                 let share = self.share_of_cut_off(window.limit, total(&window.counts));
                 window.held_back = share.max(self.still_held_back(window.held_back));
-                let name = window.counts.name;
-                if let Some((_, held_back)) = self.names(name).lock().get_mut(&name) {
-                    *held_back = window.held_back;
-                }
             }
         }
     }
@@ -271,41 +246,44 @@ impl DatabaseLimits {
     /// How much the nodes that are cut off may allow by themselves, of the rest above a count.
     fn share_of_cut_off(&self, limit: u64, divided_at: i64) -> i64 {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        let rest = limit.saturating_sub(divided_at).max(0);
-
-        let census = self.census.read();
-        let nodes = census.proxying_nodes.max(census.cut_off + 1);
-        let of_followers = rest / nodes as i64 * census.cut_off as i64;
-
-        let peers = *self.peers.read();
-        let of_one_peer = (rest - of_followers) / (peers.all as i64 + 1);
-        of_followers + of_one_peer * peers.cut_off as i64
+        let (census, peers) = (self.census.read(), *self.peers.read());
+        let proxies = census.proxying_nodes.max(census.cut_off + 1);
+        let division = Division {
+            present: (peers.all + 1).saturating_sub(peers.cut_off) * (proxies - census.cut_off),
+            all: (peers.all + 1) * proxies,
+        };
+        division.held_back(limit.saturating_sub(divided_at))
     }
 
     /// The counts with which a window begins on this node, and what is held back of its limit.
-    fn first_counts(&self, window: &LimitWindow) -> (Arc<SharedWindow>, i64) {
-        let counts = Arc::new(SharedWindow::new(window.name, window.until.0));
+    fn first_counts(&self, window: &Window) -> OpenWindow {
+        let counts = Arc::new(SharedWindow::new(window.id, window.end));
         let (mut divided_at, mut held_back) = (0, 0);
         if let Some(restored) = &self.restored
-            && let Some((_, count)) = restored.read().get(&window.name)
+            && let Some((_, count)) = restored.read().get(&window.id)
         {
             counts.own.store(*count, Ordering::Relaxed);
             divided_at = *count;
         }
-        if let Some(known) = self.inherited.read().by_name.get(&window.name) {
+        if let Some(known) = self.inherited.read().by_name.get(&window.id) {
             counts.others.store(known.total.count, Ordering::Relaxed);
             (divided_at, held_back) = (known.divided_at, self.still_held_back(known.held_back));
         }
 
         let share = self.share_of_cut_off(window.limit, divided_at);
-        (counts, share.max(held_back))
+        OpenWindow {
+            limit: window.limit,
+            group: window.group,
+            counts,
+            held_back: share.max(held_back),
+        }
     }
 
     /// Drops the least used windows of the plugin that has the most.
     fn evict(&self, shard: &mut WindowShard) {
         let candidates = shard.iter().map(|(key, window)| EvictionCandidate {
             key: *key,
-            group: key.group(),
+            group: window.group,
             weight: window.weight(),
         });
         for key in eviction::choose(candidates, eviction::excess(shard.len(), MAX_WINDOWS)) {
@@ -343,20 +321,8 @@ impl DatabaseLimits {
         used
     }
 
-    fn shard(&self, key: CounterKey) -> &RwLock<WindowShard> {
-        &self.shards[key.shard_of(SHARDS)]
-    }
-
-    fn counts(&self, key: CounterKey) -> Option<Arc<SharedWindow>> {
-        let shard = self.shard(key).read();
-        shard.get(&key).map(|window| Arc::clone(&window.counts))
-    }
-
-    fn add(&self, key: CounterKey, amount: i64) {
-        if let Some(counts) = self.counts(key) {
-            counts.own.fetch_add(amount, Ordering::Relaxed);
-            counts.is_used.store(true, Ordering::Release);
-        }
+    fn shard(&self, id: u128) -> &RwLock<WindowShard> {
+        &self.shards[self.hasher.hash_one(id) as usize % SHARDS]
     }
 }
 
@@ -366,98 +332,63 @@ fn total(counts: &SharedWindow) -> i64 {
     own.saturating_add(counts.others.load(Ordering::Relaxed))
 }
 
-/// How many requests this node may have counted when the limit is reached.
-fn room(limit: u64, counts: &SharedWindow) -> i64 {
-    let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-    limit.saturating_sub(counts.others.load(Ordering::Relaxed))
-}
-
-fn decide(window: &OpenWindow, action: QuotaAction) -> QuotaOutcome {
-    let counts = &*window.counts;
-    let room = match action {
-        QuotaAction::Count { .. } => room(window.limit, counts),
-        _ => room(window.cap(), counts),
-    };
-
-    let outcome = match action {
-        QuotaAction::Spend(cost) => {
-            let next = |own: i64| own.checked_add(cost).filter(|next| *next <= room);
-            match (counts.own).fetch_update(Ordering::Relaxed, Ordering::Relaxed, next) {
-                Ok(own) => QuotaOutcome::Left(room - own - cost),
-                Err(own) => QuotaOutcome::UsedUp(room - own),
-            }
-        }
-        QuotaAction::Check | QuotaAction::Count { .. } => {
-            match room - counts.own.load(Ordering::Relaxed) {
-                left if left > 0 => QuotaOutcome::Left(left),
-                left => QuotaOutcome::UsedUp(left),
-            }
-        }
-    };
-    // also if nothing was counted: the counts of other nodes are needed
+/// Adds to this node's count, and returns the total before that. The next exchange includes the
+/// window even if the amount is 0, as the counts of other nodes are needed.
+fn add_own(counts: &SharedWindow, amount: i64) -> i64 {
+    let own = counts.own.fetch_add(amount, Ordering::Relaxed);
     counts.is_used.store(true, Ordering::Release);
-    outcome
+    own.saturating_add(counts.others.load(Ordering::Relaxed))
 }
 
-impl Quota for DatabaseLimits {
-    fn attempt(&self, key: CounterKey, limit: u64, action: QuotaAction, _: Moment) -> QuotaOutcome {
-        match self.shard(key).read().get(&key) {
-            Some(window) if window.limit == limit => decide(window, action),
-            _ => QuotaOutcome::Unknown,
+impl SharedCounters for DatabaseLimits {
+    /// This decides every request, as the counts of other nodes come with the next exchange.
+    fn try_take(&self, request: &TakeRequest) -> Option<TakeResponse> {
+        let (mut windows, mut counts) = (Vec::new(), Vec::new());
+        for limit in &request.limits {
+            let (window, held_back) = self.open(&limit.window);
+            let previous = limit.previous.map(|it| add_own(&self.open(&it).0, 0));
+            counts.push(Counts {
+                used: total(&window),
+                previous: previous.unwrap_or(0),
+                held_back,
+            });
+            windows.push(window);
         }
-    }
 
-    /// Never waits: the counts of other nodes come with the next exchange.
-    fn request(
-        &self,
-        key: CounterKey,
-        window: LimitWindow,
-        action: QuotaAction,
-        _: Duration,
-    ) -> QuotaFuture<'_> {
-        let mut shard = self.shard(key).write();
-        if shard.len() >= MAX_WINDOWS && !shard.contains_key(&key) {
-            self.evict(&mut shard);
+        // Other workers count at the same time, so the decision is made again with the counts that
+        // this request has really found.
+        let mut response = request.decide(counts);
+        let added = request.counted(&response);
+        for (window, counts) in windows.iter().zip(&mut response.counts) {
+            let used = add_own(window, added);
+            if response.is_allowed {
+                counts.used = used;
+            }
         }
-        let open = shard.entry(key).or_insert_with(|| self.open(&window));
-        // the configuration may have changed
-        if std::mem::replace(&mut open.limit, window.limit) != window.limit {
-            open.held_back = self.share_of_cut_off(window.limit, total(&open.counts));
+        response = request.decide(response.counts);
+
+        if request.counted(&response) != added {
+            for window in &windows {
+                add_own(window, -added);
+            }
         }
-        Box::pin(ready(decide(open, action)))
+        Some(response)
     }
 
-    fn refund(&self, key: CounterKey, cost: i64) {
-        self.add(key, -cost);
+    fn add(&self, window: &Window, amount: i64) {
+        add_own(&self.open(window).0, amount);
     }
 
-    fn left(&self, key: CounterKey) -> Option<i64> {
-        let shard = self.shard(key).read();
-        let window = shard.get(&key)?;
-        Some(room(window.cap(), &window.counts) - window.counts.own.load(Ordering::Relaxed))
-    }
-
-    fn charge(&self, key: CounterKey, cost: i64) {
-        self.add(key, cost);
-    }
-
-    /// Limits are never split among the nodes.
     fn nodes(&self) -> usize {
-        1
+        1 + self.peers.read().all + self.census.read().followers
     }
 
-    fn note_local_count(&self) {}
-
-    fn exchange_problem(&self) -> Option<String> {
+    fn problem(&self) -> Option<String> {
         self.exchange()?.problem()
     }
 
-    fn last_overflow(&self) -> Option<Moment> {
-        *self.last_overflow.lock()
-    }
-
-    fn set_followers(&self, count: usize) {
-        self.has_followers.store(count > 0, Ordering::Relaxed);
+    fn last_overflow(&self) -> Option<u64> {
+        self.last_overflow.lock().map(|moment| moment.0)
     }
 
     fn set_census(&self, census: FollowerCensus) {
@@ -467,14 +398,14 @@ impl Quota for DatabaseLimits {
     }
 
     fn is_shared(&self) -> bool {
-        self.restored.is_none() || self.has_followers.load(Ordering::Relaxed)
+        self.restored.is_none() || self.census.read().followers > 0
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use troop_plugin::testing::run;
-    use troop_runtime::services::counters::{Period, Salt};
+    use troop_ratelimit::Limit;
+    use troop_runtime::services::counters::Period;
     use troop_store::postgres::OpenCount;
 
     use super::inherited::KnownWindow;
@@ -482,42 +413,61 @@ mod tests {
 
     const NOW: Moment = Moment(90_000);
 
-    fn key(name: &str) -> CounterKey {
-        Salt::new(&[]).key(&[name.as_bytes()])
-    }
-
-    fn window(limit: u64) -> LimitWindow {
-        LimitWindow {
-            name: 7,
+    fn window(limit: u64) -> Window {
+        Window {
+            id: 7,
+            group: 1,
+            client: Some(1),
             limit,
-            since: NOW.start(Period::Minute),
-            until: NOW.end(Period::Minute),
+            start: NOW.start(Period::Minute).0,
+            end: NOW.end(Period::Minute).0,
         }
     }
 
-    fn spend(limits: &DatabaseLimits, limit: u64) -> QuotaOutcome {
-        match limits.attempt(key("a"), limit, QuotaAction::Spend(1), NOW) {
-            QuotaOutcome::Unknown => run(limits.request(
-                key("a"),
-                window(limit),
-                QuotaAction::Spend(1),
-                Duration::ZERO,
-            )),
-            known => known,
-        }
+    /// Returns what is left afterward, or `None` if the cost is rejected.
+    fn take(limits: &DatabaseLimits, window: Window, cost: u64) -> Option<i64> {
+        let request = TakeRequest {
+            limits: vec![Limit::fixed(window)],
+            cost,
+            at: NOW.0,
+            has_penalty: false,
+            is_estimate: false,
+        };
+        let response = limits.try_take(&request).expect("a decision");
+        (response.is_allowed).then(|| request.spare(&response.counts))
+    }
+
+    fn spend(limits: &DatabaseLimits, limit: u64) -> Option<i64> {
+        take(limits, window(limit), 1)
+    }
+
+    /// What is left of the window, if the node has it.
+    fn left(limits: &DatabaseLimits) -> Option<i64> {
+        let shard = limits.shard(7).read();
+        let open = shard.get(&7)?;
+        Some(open.limit as i64 - total(&open.counts) - open.held_back)
+    }
+
+    /// Other windows in the same shard.
+    fn neighbors(limits: &DatabaseLimits, limit: u64) -> impl Iterator<Item = Window> {
+        let ids = (100..).filter(|id| std::ptr::eq(limits.shard(*id), limits.shard(7)));
+        ids.map(move |id| Window {
+            id,
+            ..window(limit)
+        })
     }
 
     #[test]
     fn the_rest_is_divided_while_other_nodes_are_cut_off() {
         let limits = DatabaseLimits::default();
-        assert_eq!(spend(&limits, 31), QuotaOutcome::Left(30));
+        assert_eq!(spend(&limits, 31), Some(30));
 
-        for (cut_off, left) in [(2, 10), (1, 20), (0, 30)] {
+        for (cut_off, share) in [(2, 10), (1, 20), (0, 30)] {
             limits.set_peers(Some(CountingPeers { all: 2, cut_off }));
             for _ in 0..=EXCHANGES_BEFORE_RELEASE {
                 limits.take_used(NOW);
             }
-            assert_eq!(limits.left(key("a")), Some(left));
+            assert_eq!(left(&limits), Some(share));
         }
     }
 
@@ -527,17 +477,17 @@ mod tests {
         spend(&limits, 31);
         limits.take_used(NOW);
         limits.set_peers(Some(CountingPeers { all: 2, cut_off: 1 }));
-        assert_eq!(limits.left(key("a")), Some(20));
+        assert_eq!(left(&limits), Some(20));
 
         // The node that returns has used 7 of its 10, and the client sends nothing to this one.
         limits.set_peers(Some(CountingPeers { all: 2, cut_off: 0 }));
         for _ in 0..=EXCHANGES_BEFORE_RELEASE {
-            assert!(limits.left(key("a")) <= Some(20));
+            assert!(left(&limits) <= Some(20));
             for window in limits.take_used(NOW) {
                 window.others.store(7, Ordering::Relaxed);
             }
         }
-        assert_eq!(limits.left(key("a")), Some(23));
+        assert_eq!(left(&limits), Some(23));
     }
 
     #[test]
@@ -554,32 +504,32 @@ mod tests {
         };
         let mut limits = restarted(&DatabaseLimits::default());
         limits.set_peers(Some(CountingPeers { all: 2, cut_off: 0 }));
-        assert_eq!(spend(&limits, 31), QuotaOutcome::Left(30));
+        assert_eq!(spend(&limits, 31), Some(30));
 
-        for left in [9, 8, 7] {
+        for rest in [9, 8, 7] {
             limits = restarted(&restarted(&limits));
-            assert_eq!(spend(&limits, 31), QuotaOutcome::Left(left));
+            assert_eq!(spend(&limits, 31), Some(rest));
         }
 
         // A new division, as when a follower is missed, gives the node no further share.
         limits.hold_shares_back();
-        assert_eq!(limits.left(key("a")), Some(7));
+        assert_eq!(left(&limits), Some(7));
     }
 
     #[test]
     fn requests_of_all_nodes_count() {
         let limits = DatabaseLimits::default();
-        assert_eq!(spend(&limits, 5), QuotaOutcome::Left(4));
+        assert_eq!(spend(&limits, 5), Some(4));
         let used = limits.take_used(NOW);
         assert_eq!((used[0].name, used[0].own.load(Ordering::Relaxed)), (7, 1));
         assert!(limits.take_used(NOW).is_empty(), "nothing has changed");
         used[0].others.store(3, Ordering::Relaxed);
-        assert_eq!(spend(&limits, 5), QuotaOutcome::Left(0));
-        assert_eq!(spend(&limits, 5), QuotaOutcome::UsedUp(0));
+        assert_eq!(spend(&limits, 5), Some(0));
+        assert_eq!(spend(&limits, 5), None);
         assert_eq!(limits.take_used(NOW).len(), 1, "others may return some");
-        limits.refund(key("a"), 1);
-        assert_eq!(spend(&limits, 5), QuotaOutcome::Left(0));
-        assert_eq!(spend(&limits, 9), QuotaOutcome::Left(3), "a higher limit");
+        limits.add(&window(5), -1);
+        assert_eq!(spend(&limits, 5), Some(0));
+        assert_eq!(spend(&limits, 9), Some(3), "a higher limit");
     }
 
     #[test]
@@ -587,19 +537,11 @@ mod tests {
         let limits = DatabaseLimits::default();
         spend(&limits, 2);
         spend(&limits, 2);
-        let shard = key("a").shard_of(SHARDS);
-        let keys = (0..).map(|client: u32| key(&client.to_string()));
-        let neighbors = keys.filter(|key| key.shard_of(SHARDS) == shard);
-        for (name, key) in (100..).zip(neighbors.take(2 * MAX_WINDOWS)) {
-            let window = LimitWindow {
-                name,
-                ..window(100)
-            };
-            let request = limits.request(key, window, QuotaAction::Spend(4), Duration::ZERO);
-            assert_eq!(run(request), QuotaOutcome::Left(96));
+        for window in neighbors(&limits, 100).take(2 * MAX_WINDOWS) {
+            assert_eq!(take(&limits, window, 4), Some(96));
         }
-        assert!(limits.shards[shard].read().len() <= MAX_WINDOWS);
-        assert_eq!(spend(&limits, 2), QuotaOutcome::UsedUp(0));
+        assert!(limits.shard(7).read().len() <= MAX_WINDOWS);
+        assert_eq!(spend(&limits, 2), None);
     }
 
     #[test]
@@ -608,16 +550,12 @@ mod tests {
         spend(&limits, 100);
         assert_eq!(limits.last_overflow(), None);
 
-        let (salt, shard) = (Salt::new(&[b"flooded"]), key("a").shard_of(SHARDS));
-        let keys = (0..u32::MAX).map(|client| salt.key(&[&client.to_le_bytes()]));
-        let neighbors = keys.filter(|key| key.shard_of(SHARDS) == shard);
-        for (name, key) in (100..).zip(neighbors.take(MAX_WINDOWS)) {
-            let window = LimitWindow { name, ..window(5) };
-            run(limits.request(key, window, QuotaAction::Spend(5), Duration::ZERO));
+        for window in neighbors(&limits, 5).take(MAX_WINDOWS) {
+            take(&limits, Window { group: 2, ..window }, 5);
         }
 
         assert!(limits.last_overflow().is_some());
-        assert_eq!(spend(&limits, 100), QuotaOutcome::Left(98));
+        assert_eq!(spend(&limits, 100), Some(98));
     }
 
     #[test]
@@ -636,7 +574,7 @@ mod tests {
 
         limits.take_used(NOW);
         assert_eq!(limits.inherited.read().by_name.len(), 1);
-        assert_eq!(spend(&limits, 5), QuotaOutcome::Left(1));
+        assert_eq!(spend(&limits, 5), Some(1));
 
         limits.take_used(end);
         assert_eq!(limits.inherited.read().by_name.capacity(), 0);
@@ -648,8 +586,8 @@ mod tests {
         spend(&limits, 5);
         let end = NOW.end(Period::Minute);
         limits.take_used(Moment(end.0 - 1));
-        assert_eq!(limits.left(key("a")), Some(4));
+        assert_eq!(left(&limits), Some(4));
         limits.take_used(end);
-        assert_eq!(limits.left(key("a")), None);
+        assert_eq!(left(&limits), None);
     }
 }

@@ -14,7 +14,6 @@ mod migrate;
 mod orphans;
 mod pause;
 mod quarantine;
-mod quota;
 pub mod records;
 mod scrub;
 mod send;
@@ -45,7 +44,6 @@ use crate::{ChangeOrigin, ChangeSource};
 pub use commands::{Commands, is_command};
 pub use inactive::in_time;
 pub use load::{MeasuredChange, NodeLoad, processor_time};
-pub use quota::{AllowanceNeeded, LimitStats, SharedLimits};
 pub use unsupported::stored_rows;
 
 /// How often to update the status for metrics.
@@ -76,7 +74,6 @@ pub struct Replication {
     migrating: AtomicBool,
     /// See [`Self::first_join`].
     first_join: Option<watch::Receiver<bool>>,
-    limits: Arc<SharedLimits>,
     load: NodeLoad,
     pauses: pause::PauseWatch,
     /// When the latest successful catch-up began.
@@ -129,7 +126,6 @@ impl Replication {
         }
         let migrating = AtomicBool::new(has_configuration);
         let (joined, has_joined) = watch::channel(false);
-        let limits = Arc::new(SharedLimits::new(handle.leases().clone()));
         let replication = Arc::new(Self {
             handle,
             name,
@@ -139,7 +135,6 @@ impl Replication {
             commands,
             migrating,
             first_join: (!clustered).then_some(has_joined),
-            limits,
             load: NodeLoad::default(),
             pauses: pause::PauseWatch::default(),
             caught_up_to: parking_lot::Mutex::default(),
@@ -209,13 +204,8 @@ impl Replication {
     }
 
     /// The limits shared by nodes.
-    pub fn limits(&self) -> &Arc<SharedLimits> {
-        &self.limits
-    }
-
-    /// The cluster's leases, which only the rate-limit actor may use.
-    pub fn lease_keeper(&self) -> cluster::KeeperCell {
-        self.handle.lease_keeper()
+    pub fn limits(&self) -> &Arc<cluster::ClusterCounters> {
+        self.handle.counters()
     }
 
     pub fn load(&self) -> &NodeLoad {
@@ -293,7 +283,7 @@ impl Replication {
                 Ok(overview) => {
                     let behind = overview.status.applied_offset;
                     clock::correct(behind);
-                    self.handle.leases().correct_clock(behind);
+                    self.handle.counters().correct_clock(behind);
                     match (behind != 0, std::mem::replace(&mut corrected, behind != 0)) {
                         (true, false) => tracing::warn!(
                             behind_ms = behind,

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 pub struct FollowerCensus {
     /// Whether this member serves no requests of its own, as a control plane does.
     pub is_without_proxy: bool,
+    /// The number of followers that may be serving requests.
+    pub followers: usize,
     /// The number of members and followers among which a follower divides a limit.
     pub proxying_nodes: usize,
     /// The number of followers that may be deciding requests without any member.

@@ -282,6 +282,8 @@ pub fn remove_defaults(record: &RecordSchema, config: Option<&RecordSchema>, bod
                 }
                 false
             }
+            // The file may be loaded on a node that has the other default.
+            _ if field.cluster_default.is_some() => false,
             (_, Value::Null) => field.default.as_ref().is_none_or(Value::is_null),
             (_, value) => field.default.as_ref() == Some(value),
         };

@@ -108,7 +108,7 @@ impl LocalNode {
         if let Some(replication) = &self.replication {
             replication.handle().ready().await?;
             self.first_copy.wait().await;
-            replication.handle().leases().wait_for_counts().await;
+            replication.handle().counters().wait_for_counts().await;
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl LocalNode {
     /// Whether a member lacks the history or the counts that [`Self::joined`] waits for.
     fn is_joining(&self) -> bool {
         self.replication.as_ref().is_some_and(|replication| {
-            !self.first_copy.is_done() || !replication.handle().leases().has_counts()
+            !self.first_copy.is_done() || !replication.handle().counters().has_counts()
         })
     }
 

@@ -9,7 +9,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use troop_admin_core::context::{KONG_VERSION, TROOP_VERSION};
 use troop_admin_core::running_node::{RunningNode, resident_memory};
-use troop_authority::replication::{LimitStats, Replication};
+use troop_authority::replication::Replication;
 use troop_http::buffers::BODY_MEMORY;
 use troop_plugin::panics;
 use troop_plugin::registry::PLUGINS;
@@ -469,14 +469,14 @@ fn of_cluster(overview: &Overview, problems: &PluginProblems) -> Vec<MetricFamil
 }
 
 /// Metrics about shared limits on this node.
-fn of_limits(stats: &LimitStats) -> Vec<MetricFamily> {
-    let (leases, events) = (&stats.leases, &stats.leases.leases);
-    let windows = [("held", leases.held), ("owned", leases.owned)];
+fn of_limits(stats: &cluster::CounterStats) -> Vec<MetricFamily> {
+    let events = &stats.events;
+    let windows = [("held", stats.held), ("owned", stats.owned)];
     let windows = windows.map(|(role, n)| (vec![("role", role)], n as f64));
     vec![
         gauge(
             "troop_cluster_limits_windows",
-            "Shared rate-limit counters that this node uses (held), owns or stands by for (owned)",
+            "Shared rate-limit counters that this node has a batch of (held), owns or copies (owned)",
             windows,
         ),
         total(
@@ -486,12 +486,12 @@ fn of_limits(stats: &LimitStats) -> Vec<MetricFamily> {
         ),
         total(
             "troop_cluster_limits_granted_total",
-            "Portions of rate limits granted to other nodes",
+            "Requests and batches that this node has allowed as the owner of their counters",
             events.granted,
         ),
         total(
             "troop_cluster_limits_recalls_total",
-            "Times that unused portions of rate limits were recalled from nodes",
+            "Times that this node has asked others for their counts or batches",
             events.recalls,
         ),
         total(
@@ -507,18 +507,18 @@ fn of_limits(stats: &LimitStats) -> Vec<MetricFamily> {
         total(
             "troop_cluster_limits_waited_total",
             "Client requests that waited for the owner of a rate-limit counter",
-            leases.waited,
+            stats.waited,
         ),
         total(
             "troop_cluster_limits_unanswered_total",
             "Client requests for which the owner of a rate-limit counter didn't respond in time",
-            leases.unanswered,
+            stats.unanswered,
         ),
         total(
             "troop_cluster_limits_local_only_total",
-            "Client requests that were only counted on this node, because the owner of a \
+            "Client requests that were decided with this node's share, because the owner of a \
                 rate-limit counter didn't respond",
-            stats.locally_counted,
+            stats.decided_alone,
         ),
     ]
 }

@@ -251,6 +251,9 @@ pub fn schemas(settings: &Settings, enabled: Vec<&'static Descriptor>) -> Schema
     if settings.nginx_http_lua_shared_dict.is_some() {
         features.push("shared_dict");
     }
+    if settings.shares_limits() {
+        features.push(schema::validate::CLUSTER);
+    }
     Schemas {
         find_subschema: Arc::new(move |entity: &str, name: &str| {
             let plugin = enabled.iter().find(|plugin| plugin.name == name);

@@ -341,9 +341,11 @@ fn complete(
         (Some(Value::String(text)), Some(expand)) => Some(expand(&text)),
         (value, _) => value,
     };
+    // A stored row that lacks a field keeps the default that it has always had.
+    let is_cluster = write != WriteKind::Read && shape.context.has(crate::validate::CLUSTER);
+    let value = value.or_else(|| field.default_for(is_cluster).cloned());
     let value = match (value, inside) {
         (Some(value), _) => value,
-        (None, _) if field.default.is_some() => field.default.clone().unwrap_or_default(),
         (None, Some(_)) if field.required => Value::Object(Object::new()),
         (None, _) => Value::Null,
     };

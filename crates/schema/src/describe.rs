@@ -8,7 +8,7 @@ use crate::complete::EffectiveSchema;
 use crate::field::{Field, FieldKind, OnDelete, Rule};
 use crate::form;
 use crate::record::{EntitySchema, RecordSchema, Shorthand, ShorthandMeaning, Subschema};
-use crate::validate::ValidationContext;
+use crate::validate::{CLUSTER, ValidationContext};
 
 /// What a description contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +25,7 @@ pub fn entity(schema: &EntitySchema, context: &ValidationContext, format: Schema
     let of = SchemaName {
         name: schema.name,
         plugin: false,
+        is_cluster: context.has(CLUSTER),
         format,
     };
     let fields: Vec<Value> = shape.fields().map(|f| named(f, of)).collect();
@@ -32,10 +33,16 @@ pub fn entity(schema: &EntitySchema, context: &ValidationContext, format: Schema
 }
 
 /// `GET /schemas/plugins/{name}` etc.: the additional schema of a plugin or vault.
-pub fn subschema(subschema: &Subschema, name: &str, format: SchemaFormat) -> Value {
+pub fn subschema(
+    subschema: &Subschema,
+    name: &str,
+    context: &ValidationContext,
+    format: SchemaFormat,
+) -> Value {
     let of = SchemaName {
         name,
         plugin: true,
+        is_cluster: context.has(CLUSTER),
         format,
     };
     // Kong has no consumer groups here, so it does not say that a plugin cannot have one
@@ -59,6 +66,7 @@ struct SchemaName<'a> {
     /// Name of the plugin or entity, for messages.
     name: &'a str,
     plugin: bool,
+    is_cluster: bool,
     format: SchemaFormat,
 }
 
@@ -122,7 +130,7 @@ fn describe(field: &Field, of: SchemaName) -> Map<String, Value> {
         FieldKind::Record(inside) if field.required && !of.plugin => defaults(inside),
         _ => None,
     };
-    if let Some(default) = field.default.clone().or(whole) {
+    if let Some(default) = field.default_for(of.is_cluster).cloned().or(whole) {
         put(&mut out, "default", default);
     }
     if field.required {

@@ -17,6 +17,8 @@ pub struct Field {
     /// Null is rejected. A missing value is too, unless there is a default.
     pub required: bool,
     pub default: Option<Value>,
+    /// The default on nodes with the feature [`CLUSTER`](crate::validate::CLUSTER), if it differs.
+    pub cluster_default: Option<Value>,
     pub rules: Vec<Rule>,
     /// Set by the gateway if it is missing.
     pub auto: bool,
@@ -154,6 +156,7 @@ impl Field {
             kind,
             required: false,
             default: None,
+            cluster_default: None,
             rules: Vec::new(),
             auto: false,
             derived: false,
@@ -253,6 +256,18 @@ impl Field {
     pub fn default(mut self, value: Value) -> Self {
         self.default = Some(value);
         self
+    }
+
+    /// Another default for the members of a cluster, and for nodes that have followers.
+    pub fn cluster_default(mut self, value: impl Into<Value>) -> Self {
+        self.cluster_default = Some(value.into());
+        self
+    }
+
+    /// The default on a node that is in a cluster, or isn't.
+    pub fn default_for(&self, is_cluster: bool) -> Option<&Value> {
+        let of_cluster = self.cluster_default.as_ref().filter(|_| is_cluster);
+        of_cluster.or(self.default.as_ref())
     }
 
     /// Set automatically if it is missing.

@@ -445,6 +445,7 @@ fn descriptions() {
     let plain = describe::subschema(
         &subschema("things", "plain").expect("installed"),
         "plain",
+        &context(),
         describe::SchemaFormat::Kong,
     );
     assert_eq!(

@@ -11,6 +11,10 @@ use crate::record::{EntitySchema, RecordSchema, Subschema};
 use crate::violations::{EXPECTED_ARRAY, EXPECTED_RECORD, MUST_BE_NULL, UNKNOWN_FIELD, Violations};
 use crate::{hints, references, rules};
 
+/// The feature of nodes that serve requests together with others: members, followers, and nodes
+/// that accept followers.
+pub const CLUSTER: &str = "cluster";
+
 /// What validation depends on, in addition to the schema and the input.
 #[derive(Clone, Copy)]
 pub struct ValidationContext<'a> {
@@ -23,7 +27,7 @@ pub struct ValidationContext<'a> {
     /// for the schema's message.
     pub unknown: fn(&str, &str) -> Option<UnknownName>,
     /// Features of this node that add fields or allow more values: `expressions` if that is the
-    /// `router_flavor`, and `shared_dict` with `nginx_http_lua_shared_dict`.
+    /// `router_flavor`, `shared_dict` with `nginx_http_lua_shared_dict`, and [`CLUSTER`].
     pub features: &'a [&'a str],
     /// Whether to apply [`Transform`](crate::record::Transform)s, such as hashing passwords.
     /// Exports contain values that are already transformed.

@@ -123,6 +123,11 @@ impl Settings {
         is_asked_to && !self.is_follower()
     }
 
+    /// Whether a limit that names no policy is shared with other nodes.
+    pub fn shares_limits(&self) -> bool {
+        self.cluster || self.accepts_followers() || self.is_follower()
+    }
+
     /// Whom this node follows. With valid settings, this is `Some` if the node is a follower.
     pub fn following(&self) -> Option<Following> {
         let labels = self.cluster_dp_labels.iter();

@@ -53,9 +53,12 @@
 //! | `cluster` | Shared across a [cluster](../reference/cluster.md#rate-limits-across-nodes) |
 //! | `redis` | In Redis, under Kong's keys, so Troop and Kong can share them |
 //!
+//! The default is `cluster` on the members of a cluster and on nodes with followers, and otherwise
+//! `local`.
+//!
 //! With `cluster`, limits are exact while the nodes are connected. So are the `Remaining` headers,
-//! until a client is so fast that nodes get
-//! [allowances](../reference/cluster-limits.md#how-requests-are-counted) for it. With
+//! unless a client is so fast that nodes get
+//! [batches](../reference/cluster-limits.md#how-requests-are-counted) for it. With
 //! `database = postgres`, nodes
 //! [exchange their counts](../reference/postgres.md#limits) through the database every 200 ms. A
 //! single node with the embedded store saves its counts every 5 to 60 seconds and when it stops.
@@ -66,16 +69,11 @@
 //! other nodes let through. A client's first request in a window still waits for Redis. Its first
 //! request after a pause waits too, but for at most 100 ms.
 //!
-//! With `redis`, if Redis rejects the password or doesn't respond within `redis.timeout`, each node
-//! counts by itself, starting at zero, and Redis never gets these counts. With `sync_rate`, it
-//! continues from the last counts that it knows. Only the first requests of an outage wait for the
-//! timeout. Once the node has found that Redis is silent, it reconnects in the background, and
-//! requests don't wait for that.
-//!
-//! With `cluster`, if the node that owns the counter doesn't respond within 500 ms, each node
-//! counts by itself and allows its proportion of the limit. A follower without a member allows its
-//! [share of what is left](../reference/cluster-limits.md#followers). With either policy, set
-//! `fault_tolerant` to `false` to return 500 instead.
+//! If the counters are unavailable, each node allows its
+//! [share of what a client has left](../reference/cluster-limits.md#outages), and adds that to the
+//! counters afterward. Only the first requests of an outage wait for the timeout, which is
+//! `redis.timeout`, or 500 ms with `cluster`. Set `fault_tolerant` to `false` to return 500
+//! instead.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group. Two instances share counters if their
@@ -87,7 +85,6 @@
 //! | `error_code` | The limit is reached |
 //! | 500 | The counters are unavailable and `fault_tolerant` is `false` |
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use schema::check::at;
@@ -96,9 +93,9 @@ use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use troop_kit::limits::headers::LimitHeaderWriter;
-use troop_kit::limits::shared::{ClusterLimits, OwnerTimeout};
+use troop_kit::limits::limiter::{Cost, LimitWindows, Limiter, LimiterOptions, Taken};
 use troop_kit::limits::store::CounterStore;
-use troop_kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
+use troop_kit::limits::{self, CounterScope, Identifier};
 use troop_kit::limits::{reasons, rejection, resets};
 use troop_model::grouped;
 use troop_plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
@@ -106,11 +103,10 @@ use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
 use troop_plugin::quotas::{CountedConsumer, QuotaUse, QuotaUses};
 use troop_plugin::{
-    Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState, Services,
+    Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState,
 };
-use troop_runtime::services::counters::{Counters, Moment, Period, Periods, TakeResult};
+use troop_runtime::services::counters::{Moment, Period, Periods};
 use troop_runtime::services::redis::{self, RedisConfig};
-use troop_runtime::services::redis_counters::{FirstRequest, RedisCounter, count, read, taken};
 
 /// Longer `sync_rate`s are reduced to this.
 const MAX_SYNC_RATE: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -138,10 +134,8 @@ pub struct RateLimiting {
     config: Config,
     limits: Periods<Option<f64>>,
     state: RequestState<Usage>,
-    scope: CounterScope,
-    store: CounterStore,
-    /// Used while Redis fails.
-    local: Arc<Counters>,
+    limiter: Limiter,
+    cost: Cost,
     /// See [`reasons::scope_of`].
     scope_name: String,
 }
@@ -177,12 +171,12 @@ pub struct Config {
     header_name: Option<HeaderName>,
     /// Path for `limit_by: path`. Requests with other paths are counted by IP address.
     path: Option<Path>,
-    /// Where counters are kept.
-    #[field(title = "Counter storage", default = "local", len_min(0),
+    /// Where counters are kept. In a cluster, the default is `cluster`.
+    #[field(title = "Counter storage", default = "local", cluster_default("cluster"), len_min(0),
         one_of(&["local", "cluster", "redis"]))]
     policy: Option<String>,
-    /// What happens when counters are unavailable. If true, each node counts by itself. If false,
-    /// requests get 500.
+    /// What happens when counters are unavailable. If true, each node allows its share of what is
+    /// left. If false, requests get 500.
     #[field(title = "Fault tolerance", default = true)]
     fault_tolerant: bool,
     redis: RedisConfig,
@@ -254,32 +248,41 @@ impl Plugin for RateLimiting {
         });
         let (policy, servers) = (config.policy.as_deref(), || config.redis.servers());
         let store = CounterStore::new(policy, servers, sync_period, &env.services)?;
+        let limiter = Limiter::new(LimiterOptions {
+            windows: LimitWindows::Calendar(limits),
+            scope: CounterScope::of(Self::NAME, env),
+            name: None,
+            store,
+            redis_prefix: "ratelimit",
+            is_fault_tolerant: config.fault_tolerant,
+            has_estimates: false,
+        });
+
+        // As in Kong, Redis also counts rejected requests if it is asked about each one.
+        let has_penalty = policy == Some("redis") && sync_period.is_none();
         Ok(Self {
             config,
             limits,
             state: RequestState::new(env.id),
-            scope: CounterScope::of(Self::NAME, env),
-            store,
-            local: Arc::clone(&env.services.counters),
+            limiter,
+            cost: Cost {
+                amount: 1,
+                has_penalty,
+            },
             scope_name: reasons::scope_of(env),
         })
     }
 
     fn access_may_wait(&self) -> bool {
-        !matches!(self.store, CounterStore::Local(_))
+        self.limiter.may_wait()
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         let now = Moment::from(x.timing.started_at);
-        let taken = match self.take(&self.identifier(x), now).await {
-            Ok(taken) => taken,
-            Err(_) if self.config.fault_tolerant => {
-                let key = self.scope.key(&self.identifier(x), "");
-                self.local.take(key, &self.limits, now)
-            }
-            Err(_) => return Err(Reply::unexpected("the counters are unavailable")),
+        let Ok(taken) = self.limiter.take(&self.identifier(x), self.cost, now).await else {
+            return Err(Reply::unexpected("the counters are unavailable"));
         };
-        let usage = Usage::new(&self.limits, taken, now);
+        let usage = Usage::new(&self.limits, &taken, now);
         if !usage.exceeded {
             if !self.config.hide_client_headers {
                 self.state.set(x, usage);
@@ -335,119 +338,6 @@ impl RateLimiting {
         let limit = self.limits[period as usize].unwrap_or_default();
         reasons::limit_reached(&self.scope_name, limit, period.name(), now.end(period))
     }
-
-    /// The count of a window. `None` if its counter is unavailable.
-    async fn used(
-        &self,
-        identifier: &Identifier<'_>,
-        of: (Period, f64),
-        now: Moment,
-    ) -> Option<i64> {
-        let (period, key) = (of.0, self.scope.key(identifier, ""));
-        match &self.store {
-            CounterStore::Local(counters) => Some(counters.read(key, now)[period as usize]),
-            CounterStore::Cluster(services) => {
-                let Some(quota) = services.quota.get() else {
-                    return Some(services.counters.read(key, now)[period as usize]);
-                };
-                let limits = ClusterLimits {
-                    scope: &self.scope,
-                    identifier,
-                    name: "",
-                };
-                limits.used(&**quota, of, now).await
-            }
-            CounterStore::Redis { redis, .. } => {
-                let windows = self.windows(identifier, now);
-                let window = windows.iter().filter(|window| window.period == period);
-                read(&**redis, window).await.ok()?.pop()
-            }
-        }
-    }
-
-    /// Counts a request, unless a limit is reached.
-    async fn take(
-        &self,
-        identifier: &Identifier<'_>,
-        now: Moment,
-    ) -> Result<TakeResult, CountersUnavailable> {
-        match &self.store {
-            CounterStore::Local(counters) => {
-                Ok(counters.take(self.scope.key(identifier, ""), &self.limits, now))
-            }
-            CounterStore::Cluster(services) => {
-                self.take_from_cluster(services, identifier, now).await
-            }
-            CounterStore::Redis {
-                synced: Some(synced),
-                ..
-            } if self.config.fault_tolerant => {
-                let windows = self.windows(identifier, now);
-                let mode = FirstRequest::Omitted;
-                Ok(synced.spend(&windows, &self.limits, 1, mode).await)
-            }
-            CounterStore::Redis {
-                synced: Some(synced),
-                ..
-            } => synced
-                .take(&self.windows(identifier, now), &self.limits)
-                .await
-                .map_err(|_| CountersUnavailable),
-            CounterStore::Redis { redis, .. } => {
-                let windows = self.windows(identifier, now);
-                let before = count(&**redis, windows.iter(), 1)
-                    .await
-                    .map_err(|_| CountersUnavailable)?;
-                Ok(taken(&windows, &before, &self.limits))
-            }
-        }
-    }
-
-    async fn take_from_cluster(
-        &self,
-        services: &Services,
-        identifier: &Identifier<'_>,
-        now: Moment,
-    ) -> Result<TakeResult, CountersUnavailable> {
-        let Some(quota) = services.quota.get() else {
-            return Ok(services
-                .counters
-                .take(self.scope.key(identifier, ""), &self.limits, now));
-        };
-        let limits = ClusterLimits {
-            scope: &self.scope,
-            identifier,
-            name: "",
-        };
-        let (quota, counters) = (&**quota, &services.counters);
-        match limits.take(quota, counters, &self.limits, now).await {
-            Ok(taken) => Ok(taken),
-            Err(OwnerTimeout) if self.config.fault_tolerant => {
-                quota.note_local_count();
-                let Some(share) = quota.fallback() else {
-                    return Ok(limits.take_locally(quota, counters, &self.limits, now));
-                };
-
-                // The box keeps this rare case from enlarging the state of every request.
-                let taken = Box::pin(limits.take(&*share, counters, &self.limits, now)).await;
-                taken.map_err(|OwnerTimeout| CountersUnavailable)
-            }
-            Err(OwnerTimeout) => Err(CountersUnavailable),
-        }
-    }
-
-    /// The counters of an identifier in Redis.
-    fn windows(&self, identifier: &Identifier<'_>, now: Moment) -> Vec<RedisCounter> {
-        let limited = Period::ALL
-            .into_iter()
-            .filter(|period| self.limits[*period as usize].is_some());
-        RedisCounter::all(
-            &self.scope.redis_key("ratelimit", identifier),
-            None,
-            limited,
-            now,
-        )
-    }
 }
 
 fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment) -> QuotaUses<'a> {
@@ -460,14 +350,13 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
             return Vec::new();
         };
 
-        let mut quotas = Vec::new();
+        let (counts, mut quotas) = (plugin.limiter.read(&identifier, now).await, Vec::new());
         for (period, limit) in Period::ALL.into_iter().zip(plugin.limits) {
             let Some(limit) = limit else { continue };
-            let used = plugin.used(&identifier, (period, limit), now).await;
             quotas.push(QuotaUse {
                 window: period.seconds(),
                 limit,
-                used: used.map(|used| used as f64),
+                used: counts.map(|counts| counts[period as usize].used as f64),
                 reset: now.reset(period),
             });
         }
@@ -487,20 +376,20 @@ struct Usage {
 }
 
 impl Usage {
-    fn new(limits: &Periods<Option<f64>>, taken: TakeResult, now: Moment) -> Self {
-        let this = if taken.counted { 1.0 } else { 0.0 };
+    fn new(limits: &Periods<Option<f64>>, taken: &Taken, now: Moment) -> Self {
+        let this = if taken.is_allowed { 1.0 } else { 0.0 };
         let mut remaining = [f64::INFINITY; 6];
         let mut tightest = Period::Second;
         for period in Period::ALL {
             let n = period as usize;
             let Some(limit) = limits[n] else { continue };
-            remaining[n] = (limit - taken.before[n] as f64 - this).max(0.0);
+            remaining[n] = (limit - taken.counts[n].unavailable() as f64 - this).max(0.0);
             if remaining[n] <= remaining[tightest as usize] {
                 tightest = period;
             }
         }
         Self {
-            exceeded: !taken.counted,
+            exceeded: !taken.is_allowed,
             remaining,
             tightest,
             reset: now.reset(tightest),
@@ -582,6 +471,7 @@ fn check_config(row: &Map<String, Value>) -> Result<(), Violations> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::SystemTime;
 
     use serde_json::json;

@@ -56,13 +56,15 @@ pub struct Config {
     /// Maximum number of requests for each window.
     limit: Vec<f64>,
     /// Seconds between syncs with Redis. 0 syncs on every request, and -1 never syncs. The
-    /// `cluster` strategy shares counts unless this is -1.
+    /// `cluster` strategy shares counts unless this is -1. In a cluster, the default is 0.
+    #[field(cluster_default(0))]
     sync_rate: Option<f64>,
     /// Plugins with the same namespace share the counters of a service.
     #[field(derived)]
     namespace: String,
     /// Where counters are kept. `cluster` shares them between nodes without Redis.
-    #[field(default = "local", one_of(&["cluster", "redis", "local"]))]
+    /// In a cluster, it is the default.
+    #[field(default = "local", cluster_default("cluster"), one_of(&["cluster", "redis", "local"]))]
     strategy: String,
     /// Without effect. All plugins share one memory for counters.
     #[field(without_effect, default = "kong_rate_limiting_counters")]

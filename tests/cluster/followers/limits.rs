@@ -5,7 +5,8 @@ use std::io::Write;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use support::{JSON, Node, PATIENCE, PostgresServer, Response, Upstream, free_ports, wait_for};
-use troop_followers::limits::messages::{self, Batch, MAX_BATCH, NamedWindow, Question, TOPIC};
+use troop_followers::limits::messages::{self, Batch, MAX_BATCH, TOPIC};
+use troop_ratelimit::{Limit, TakeRequest, Window};
 
 use super::peer::Peer;
 use super::{READ_ONLY, WRITABLE, cluster, follower, member};
@@ -362,23 +363,28 @@ async fn a_follower_that_invents_windows_only_displaces_its_own() {
     );
 
     // These are more than the table holds. Each has a high count, and claims a limit of its own.
-    let invented = |number: u32| NamedWindow {
-        name: number.into(),
-        group: number,
-        client: None,
-        limit: 1_000,
-        since: 0,
-        until: u64::MAX,
+    let invented = |number: u32| TakeRequest {
+        limits: vec![Limit::fixed(Window {
+            id: number.into(),
+            group: number,
+            client: Some(number),
+            limit: 1_000,
+            start: 0,
+            end: u64::MAX,
+        })],
+        cost: 1_000,
+        at: 0,
+        has_penalty: false,
+        is_estimate: false,
     };
     for first in (0..290_000).step_by(MAX_BATCH) {
         let numbers = (first..).take(MAX_BATCH);
-        let questions = numbers.map(|number| Question::Spend(invented(number), 1_000));
         let batch = Batch {
             charges: Vec::new(),
-            questions: questions.collect(),
+            requests: numbers.map(invented).collect(),
         };
         let response = faulty.call(TOPIC, messages::encode(&batch)).await;
-        response.expect("verdicts");
+        response.expect("decisions");
     }
 
     assert!(member.log().contains("too many rate-limit counters"));

@@ -4,10 +4,12 @@
 
 mod configuration;
 mod maintenance;
+mod quotas;
 pub mod topology;
 
 use configuration::*;
 use maintenance::*;
+use quotas::*;
 use topology::Topology;
 
 /// Declares a test for each of these guarantees in one topology.
@@ -31,6 +33,7 @@ macro_rules! check_all_nodes {
             $marks,
             a_change_is_in_effect_wherever_its_response_says,
             a_node_that_returns_rejects_a_revoked_key_although_a_member_hangs,
+            a_silent_member_gives_back_no_used_quota,
             the_admin_api_needs_a_token_on_every_node
         );
     };
@@ -72,6 +75,8 @@ mod members_with_followers {
     check!(
         MembersWithFollowers,
         [],
+        a_limit_without_a_policy_is_shared_and_syncs_without_a_difference,
+        the_counts_of_a_split_outlive_its_oldest_route,
         a_session_works_on_the_next_node,
         a_token_works_on_the_next_node
     );
@@ -85,6 +90,7 @@ mod long {
         check!(
             Members,
             [ignore = "takes minutes"],
+            a_limit_without_a_policy_is_shared_and_syncs_without_a_difference,
             a_session_works_on_the_next_node,
             a_token_works_on_the_next_node,
             a_change_that_other_nodes_cannot_run_is_rejected_by_name
@@ -97,6 +103,8 @@ mod long {
         check!(
             Hybrid,
             [ignore = "takes minutes"],
+            a_limit_without_a_policy_is_shared_and_syncs_without_a_difference,
+            the_counts_of_a_split_outlive_its_oldest_route,
             waiting_covers_the_followers_of_a_member_that_has_just_restarted
         );
     }

@@ -11,23 +11,26 @@
 //!
 //! To look into a failure, set `TURNOVER_SEED`, and name some of the faults in `TURNOVER_FAULTS`.
 
+use std::net::TcpListener;
 use std::time::Instant;
 
 use nix::sys::signal::Signal;
 use rand::seq::{IndexedRandom, SliceRandom};
 use serde_json::json;
+use support::{Client, Upstream};
 
 use super::fleet::{Deployment, Fleet};
 use super::followers::FollowerFate;
 use super::guarantees::{RotatedKey, check_protection, check_rejection};
 use super::machine::Machine;
-use super::network::DATABASE;
+use super::network::{CLIENTS, DATABASE};
 use super::outage_quotas::OutageQuotas;
 use super::report::{self, note, step, until, violation};
 use super::rounds::RESTART_PATIENCE;
 use super::script::change;
 use super::{Trial, maintenance, variable};
 use crate::guarantees::topology::Topology;
+use crate::limited_routes::{self, LimitedRoutes};
 
 const FOLLOWERS: usize = 3;
 
@@ -104,6 +107,8 @@ struct FaultTrial {
     trial: Trial,
     key: RotatedKey,
     quotas: OutageQuotas,
+    /// The server behind the routes of all plugins that limit.
+    upstream: Upstream,
 }
 
 impl FaultTrial {
@@ -121,7 +126,9 @@ impl FaultTrial {
             "/routes/spare",
             json!({"paths": ["/spare"]}),
         );
+        let listener = TcpListener::bind((CLIENTS, 0)).expect("a free port");
         let mut installed = Self {
+            upstream: Upstream::respond_at(listener, limited_routes::respond),
             quotas: OutageQuotas::begin(&balancer),
             key: RotatedKey::begin(&balancer),
             trial,
@@ -199,8 +206,10 @@ impl FaultTrial {
         step(format!("{fault:?}, with {name}"));
 
         match fault {
-            Fault::HungMember | Fault::HungFollower => self.hang(&name),
-            Fault::IsolatedMember | Fault::IsolatedFollower => self.isolate(&name),
+            Fault::HungMember | Fault::HungFollower => self.with_limits(fault, &name, Self::hang),
+            Fault::IsolatedMember | Fault::IsolatedFollower => {
+                self.with_limits(fault, &name, Self::isolate);
+            }
             Fault::RestoredMember => self.restore(&name),
             Fault::RestoredMembers => self.restore_all(&name),
             Fault::Failover => self.fail_over(&name),
@@ -211,11 +220,52 @@ impl FaultTrial {
         }
     }
 
-    fn hang(&mut self, name: &str) {
+    /// The proxies of all nodes, except one that can't respond.
+    fn proxies(&self, except: Option<&str>) -> Vec<Client> {
+        let nodes = self.trial.fleet.proxies();
+        let running = nodes.filter(|node| Some(&*node.name) != except);
+        running.map(|node| node.endpoints.proxy).collect()
+    }
+
+    /// Causes a fault while a client of each plugin that limits has little left.
+    fn with_limits(
+        &mut self,
+        fault: Fault,
+        name: &str,
+        cause: fn(&mut Self, &str, &mut LimitedRoutes),
+    ) {
+        let (balancer, url) = (self.trial.balancer(), self.upstream.url());
+        let post = |path: &str, entity| drop(change(&balancer, "POST", path, entity));
+        let has_database = self.trial.fleet.database.is_some();
+        let mut routes = LimitedRoutes::add(&format!("{fault:?}"), &url, has_database, post);
+        self.check_connected_nodes();
+        routes.use_most(&self.proxies(None));
+
+        cause(self, name, &mut routes);
+        self.settle();
+        for fault in routes.faults_afterward(&self.proxies(None)) {
+            violation(format!(
+                "guarantee 4: with the time after the fault, {fault}"
+            ));
+        }
+    }
+
+    /// Takes all that the nodes allow right after a fault, when none has noticed it yet.
+    fn use_up(&self, routes: &mut LimitedRoutes, except: Option<&str>) {
+        let proxies = self.proxies(except);
+        routes.use_up(&proxies);
+        note(format!("the plugins allow {:?}", routes.allowed()));
+        for fault in routes.faults_in_outage(proxies.len()) {
+            violation(format!("guarantee 4: during the fault, {fault}"));
+        }
+    }
+
+    fn hang(&mut self, name: &str, routes: &mut LimitedRoutes) {
         let fleet = &self.trial.fleet;
         let hung = find(fleet, name);
         let is_member = !hung.role.follows();
         hung.signal(Signal::SIGSTOP);
+        self.use_up(routes, Some(name));
         if let Some(admin) = other_member(fleet, name) {
             self.key.rotate_without(fleet, admin, hung);
         }
@@ -235,7 +285,7 @@ impl FaultTrial {
         self.trial.fleet.machine(name).signal(Signal::SIGCONT);
     }
 
-    fn isolate(&mut self, name: &str) {
+    fn isolate(&mut self, name: &str, routes: &mut LimitedRoutes) {
         let fleet = &mut self.trial.fleet;
         let mut quota = self.quotas.use_part(fleet);
         let members = fleet.machines.iter().filter(|member| member.name != name);
@@ -244,6 +294,7 @@ impl FaultTrial {
         fleet
             .network
             .cut(address, others.into_iter().chain([DATABASE]));
+        self.use_up(routes, None);
 
         let fleet = &self.trial.fleet;
         let (alone, admin) = (find(fleet, name), other_member(fleet, name));

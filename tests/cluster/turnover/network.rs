@@ -22,7 +22,7 @@ pub const STATEFUL_PODS: [&str; 3] = ["kong-0", "kong-1", "kong-2"];
 /// A small subnet, so that new machines get the addresses of former ones.
 const ADDRESSES: u8 = 32;
 /// The address that the trial's own requests come from.
-const CLIENTS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
+pub const CLIENTS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 pub const DATABASE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 253);
 
 /// Lets rules that drop packets come before the one that delivers them.

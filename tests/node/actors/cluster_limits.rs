@@ -6,20 +6,19 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use actix_rt::{Arbiter, ArbiterHandle, System};
+use cluster::ClusterCounters;
 use cluster::id::NodeId;
-use cluster::{KeeperCell, LeaseHandle, LeaseKeeper};
 use futures_util::future::join_all;
 use schema::{EntityType, ValidationContext};
 use serde_json::{Value, json};
-use troop_actors::rate_limits::{CLUSTER_MAILBOX, ClusterCounters, RateLimits};
-use troop_authority::replication::SharedLimits;
+use troop_actors::rate_limits::{MAILBOX, RateLimits};
 use troop_http::Headers;
 use troop_model::PluginRow;
 use troop_plugin::registry::PLUGINS;
 use troop_plugin::testing::{env, exchange, run};
 use troop_plugin::{Env, Exchange, Instance, Services};
-use troop_runtime::services::counters::{CounterKey, Moment, Period, Salt};
-use troop_runtime::services::quota::{LimitWindow, Quota, QuotaAction, QuotaOutcome};
+use troop_ratelimit::{Limit, SharedCounters, TakeRequest, Window};
+use troop_runtime::services::counters::{Moment, Period};
 use troop_supervise::Supervised;
 
 use super::{TestMessage, caught_up, restart, wait_for};
@@ -52,25 +51,14 @@ fn plugin(name: &str, config: Value, env: &Env) -> Instance {
 
 /// The part of a node that counts limits.
 struct CountingNode {
-    limits: Arc<SharedLimits>,
-    leases: LeaseHandle,
+    limits: Arc<ClusterCounters>,
     actor: Supervised<RateLimits>,
 }
 
 impl CountingNode {
-    fn start(keeper: LeaseKeeper, thread: &ArbiterHandle) -> Self {
-        let leases = keeper.handle();
-        let limits = Arc::new(SharedLimits::new(leases.clone()));
-        let cluster = ClusterCounters {
-            leases: KeeperCell::new(keeper),
-            allowances: Arc::clone(&limits),
-        };
-        let actor = RateLimits::start_with(Arc::default(), Some(cluster), thread);
-        Self {
-            limits,
-            leases,
-            actor,
-        }
+    fn start(limits: Arc<ClusterCounters>, thread: &ArbiterHandle) -> Self {
+        let actor = RateLimits::start_with(Arc::default(), Some(Arc::clone(&limits)), thread);
+        Self { limits, actor }
     }
 }
 
@@ -80,17 +68,17 @@ fn new_thread() -> ArbiterHandle {
     Arbiter::new().handle()
 }
 
-/// The leases of a node whose messages nobody gets.
-fn unconnected() -> LeaseKeeper {
-    LeaseKeeper::new(NodeId(1), |_, _| ())
+/// The counters of a node whose messages nobody gets.
+fn unconnected() -> Arc<ClusterCounters> {
+    ClusterCounters::new(NodeId(1), |_, _, _| ())
 }
 
-fn alone() -> Arc<SharedLimits> {
+fn alone() -> Arc<ClusterCounters> {
     CountingNode::start(unconnected(), &new_thread()).limits
 }
 
-fn on(limits: &Arc<SharedLimits>) -> Env {
-    let quota = OnceLock::from(Arc::clone(limits) as Arc<dyn Quota>);
+fn on(limits: &Arc<ClusterCounters>) -> Env {
+    let quota = OnceLock::from(Arc::clone(limits) as Arc<dyn SharedCounters>);
     Env {
         services: Arc::new(Services {
             quota,
@@ -102,23 +90,30 @@ fn on(limits: &Arc<SharedLimits>) -> Env {
 
 /// Two connected nodes.
 fn pair() -> [CountingNode; 2] {
-    let handles: Arc<OnceLock<[LeaseHandle; 2]>> = Arc::default();
+    pair_with(Arc::default())
+}
+
+/// Two nodes that lose their frames once `is_cut` is set.
+fn pair_with(is_cut: Arc<OnceLock<()>>) -> [CountingNode; 2] {
+    let peers: Arc<OnceLock<[Arc<ClusterCounters>; 2]>> = Arc::default();
     let both = [0, 1].map(|number| {
-        let handles = Arc::clone(&handles);
-        let keeper = LeaseKeeper::new(NodeId(number), move |to, packet| {
-            handles.wait()[to.0 as usize].received_packet(NodeId(number), packet);
+        let (peers, is_cut) = (Arc::clone(&peers), Arc::clone(&is_cut));
+        let limits = ClusterCounters::new(NodeId(number), move |to, frame, _| {
+            if is_cut.get().is_none() {
+                peers.wait()[to.0 as usize].received(NodeId(number), frame);
+            }
         });
-        CountingNode::start(keeper, &new_thread())
+        CountingNode::start(limits, &new_thread())
     });
 
     let all = BTreeSet::from([NodeId(0), NodeId(1)]);
-    for leases in handles.get_or_init(|| both.each_ref().map(|node| node.leases.clone())) {
-        leases.members(all.clone(), BTreeSet::new());
+    for limits in peers.get_or_init(|| both.each_ref().map(|node| Arc::clone(&node.limits))) {
+        limits.members(all.clone(), BTreeSet::new());
     }
 
     // Without a list of members, a node counts those that it has heard from.
     run(wait_for(|| {
-        both.iter().all(|node| node.leases.nodes() == 2)
+        both.iter().all(|node| node.limits.nodes() == 2)
     }));
     both
 }
@@ -280,50 +275,43 @@ fn two_nodes_count_costs_together() {
 
 /// One client's counter in a window of an hour.
 #[derive(Clone, Copy)]
-struct TestCounter {
-    key: CounterKey,
-    window: LimitWindow,
-}
+struct TestCounter(Window);
 
 impl TestCounter {
     /// No timeout fires, however busy the machine is.
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    fn new(name: u128, limit: u64) -> Self {
-        let window = LimitWindow {
-            name,
+    fn new(client: u32, limit: u64) -> Self {
+        Self(Window {
+            id: client.into(),
+            group: 1,
+            client: Some(client),
             limit,
-            since: at(0).timing.started_at.into(),
-            until: at(3_600).timing.started_at.into(),
-        };
-        let key = Salt::new(&[]).key(&[&name.to_le_bytes()]);
-        Self { key, window }
+            start: Moment::from(at(0).timing.started_at).0,
+            end: Moment::from(at(3_600).timing.started_at).0,
+        })
     }
 
-    /// Spends from the allowance, without a message.
-    fn attempt(self, limits: &SharedLimits, cost: i64) -> QuotaOutcome {
-        let now = SystemTime::now().into();
-        limits.attempt(self.key, self.window.limit, QuotaAction::Spend(cost), now)
-    }
-
-    /// Spends as a plugin does.
-    async fn spend(self, limits: &SharedLimits, cost: i64) -> QuotaOutcome {
-        match self.attempt(limits, cost) {
-            QuotaOutcome::Unknown => self.ask(limits, QuotaAction::Spend(cost)).await,
-            known => known,
+    fn request(self, cost: u64) -> TakeRequest {
+        TakeRequest {
+            limits: vec![Limit::fixed(self.0)],
+            cost,
+            at: Moment::from(SystemTime::now()).0,
+            has_penalty: false,
+            is_estimate: false,
         }
     }
 
-    async fn ask(self, limits: &SharedLimits, action: QuotaAction) -> QuotaOutcome {
-        limits
-            .request(self.key, self.window, action, Self::PATIENCE)
-            .await
+    /// Returns whether the cost is allowed, and what was used before.
+    async fn spend(self, limits: &ClusterCounters, cost: u64) -> Option<(bool, i64)> {
+        let (limits, request): (&dyn SharedCounters, _) = (limits, self.request(cost));
+        let response = limits.ask(&request, Self::PATIENCE).await?;
+        Some((response.is_allowed, response.counts[0].used))
     }
 
-    /// What is left of the limit in the whole cluster.
-    async fn left(self, limits: &SharedLimits) -> QuotaOutcome {
-        self.ask(limits, QuotaAction::Count { since: Moment(0) })
-            .await
+    /// What is used of the limit in the whole cluster.
+    async fn used(self, limits: &ClusterCounters) -> Option<i64> {
+        self.spend(limits, 0).await.map(|(_, used)| used)
     }
 }
 
@@ -331,44 +319,63 @@ impl TestCounter {
 fn a_cost_is_spent_completely_or_not_at_all() {
     let (limits, counter) = (alone(), TestCounter::new(7, 1000));
     let spend = |cost| run(counter.spend(&limits, cost));
-    assert_eq!(spend(900), QuotaOutcome::Left(100));
-    assert_eq!(spend(900), QuotaOutcome::UsedUp(100));
-    limits.refund(counter.key, 900);
-    assert_eq!(spend(1000), QuotaOutcome::Left(0));
+    assert_eq!(spend(900), Some((true, 0)));
+    assert_eq!(spend(900), Some((false, 900)));
+    (&*limits as &dyn SharedCounters).adjust(&counter.0, -900, 0);
+    assert_eq!(spend(1000), Some((true, 0)));
 }
 
-/// A node of two whose peer is connected, but never responds.
-fn with_a_silent_peer() -> Arc<SharedLimits> {
-    let both = BTreeSet::from([NodeId(1), NodeId(2)]);
-    let node = CountingNode::start(unconnected(), &new_thread());
-    node.leases.members(both.clone(), both);
-    run(wait_for(|| node.leases.nodes() == 2));
-    node.limits
+/// A node of two, whose peer owns the plugin's counter and no longer responds. Before that, the
+/// client has got this many requests through the peer.
+fn with_a_silent_owner(config: &Value, used: usize) -> (Instance, Arc<ClusterCounters>) {
+    let is_cut = Arc::new(OnceLock::new());
+    let nodes = pair_with(Arc::clone(&is_cut));
+    let plugins =
+        (nodes.each_ref()).map(|it| plugin("rate-limiting", config.clone(), &on(&it.limits)));
+    allow_one(&plugins[0]);
+
+    let owner = usize::from(nodes[1].limits.stats().events.granted > 0);
+    for _ in 1..used {
+        allow_one(&plugins[owner]);
+    }
+    is_cut.get_or_init(|| ());
+
+    let plugin = plugins.into_iter().nth(1 - owner).expect("a plugin");
+    (plugin, Arc::clone(&nodes[1 - owner].limits))
+}
+
+fn allow_one(plugin: &Instance) {
+    assert_eq!(requests(plugin, &[0])[0].0, 200);
 }
 
 #[test]
-fn a_node_counts_by_itself_if_the_owner_does_not_respond() {
-    let limits = with_a_silent_peer();
-    let config = json!({"hour": 4, "policy": "cluster", "limit_by": "ip"});
-    let plugin = plugin("rate-limiting", config, &on(&limits));
+fn a_node_allows_its_share_of_the_rest_if_the_owner_does_not_respond() {
+    let config = json!({"hour": 14, "policy": "cluster", "limit_by": "ip"});
+    let (plugin, limits) = with_a_silent_owner(&config, 10);
     let statuses: Vec<u16> = requests(&plugin, &[0; 4])
         .into_iter()
         .map(|(status, _)| status)
         .collect();
     assert_eq!(statuses, [200, 200, 429, 429]);
-    assert_eq!(limits.stats().locally_counted, 4);
+    assert_eq!(limits.stats().decided_alone, 4);
 }
 
 #[test]
 fn without_fault_tolerance_requests_fail_if_the_owner_does_not_respond() {
-    let limits = with_a_silent_peer();
     let config = json!({"hour": 4, "policy": "cluster", "limit_by": "ip", "fault_tolerant": false});
-    let plugin = plugin("rate-limiting", config, &on(&limits));
+    let (plugin, limits) = with_a_silent_owner(&config, 3);
     for (status, headers) in requests(&plugin, &[0; 2]) {
         assert_eq!(status, 500);
         assert!(!headers.iter().any(|header| header.contains("RateLimit")));
     }
-    assert_eq!(limits.stats().locally_counted, 0);
+    assert_eq!(limits.stats().decided_alone, 0);
+}
+
+#[test]
+fn a_used_up_limit_stays_so_if_the_owner_does_not_respond() {
+    let config = json!({"hour": 4, "policy": "cluster", "limit_by": "ip", "fault_tolerant": false});
+    let (plugin, _) = with_a_silent_owner(&config, 4);
+    assert_eq!(requests(&plugin, &[0])[0].0, 429);
 }
 
 #[test]
@@ -386,15 +393,7 @@ fn windows_of_strangers_are_bounded_and_the_limit_holds_for_each() {
             assert_eq!(run(plugin.access(&mut x)).is_ok(), is_allowed, "{n}");
         }
     }
-    assert_eq!(limits.stats().leases.owned, 1_000);
-}
-
-#[test]
-fn a_sweep_keeps_the_allowances_of_current_windows() {
-    let (limits, counter) = (alone(), TestCounter::new(7, 1000));
-    run(counter.spend(&limits, 1));
-    limits.sweep();
-    assert_eq!(limits.left(counter.key), Some(999));
+    assert_eq!(limits.stats().owned, 1_000);
 }
 
 /// The count of a window that the node got while it was current must not be used after its end.
@@ -414,45 +413,44 @@ fn a_client_that_stays_above_a_sliding_limit_stays_rejected() {
 
 /// The actor shares the thread of this test, so it only runs while the test awaits something.
 #[actix_rt::test]
-async fn a_request_within_the_allowance_does_not_need_the_actor() {
+async fn a_request_within_a_batch_does_not_need_the_actor() {
     let node = CountingNode::start(unconnected(), &Arbiter::current());
     let counter = TestCounter::new(7, 1_000_000);
-    assert_eq!(counter.attempt(&node.limits, 1), QuotaOutcome::Unknown);
 
-    for cost in [1_000, 1] {
-        counter.spend(&node.limits, cost).await;
+    let mut spent = 0;
+    while node.limits.stats().held == 0 {
+        assert_eq!(node.limits.try_take(&counter.request(1)), None);
+        counter.spend(&node.limits, 1).await;
+        spent += 1;
     }
-    for left in (998_990..998_999).rev() {
-        assert_eq!(counter.attempt(&node.limits, 1), QuotaOutcome::Left(left));
+    for used in spent..spent + 30 {
+        let response = node.limits.try_take(&counter.request(1));
+        assert_eq!(response.map(|it| it.counts[0].used), Some(used));
     }
 }
 
 #[actix_rt::test]
 async fn a_full_mailbox_neither_loses_requests_nor_exceeds_the_limit() {
     let node = CountingNode::start(unconnected(), &Arbiter::current());
-    let counter = TestCounter::new(7, 2 * CLUSTER_MAILBOX as u64);
+    let counter = TestCounter::new(7, 2_000);
     counter.spend(&node.limits, 1).await;
 
     // All requests arrive before the actor reads the first, and so does the cost of a response.
+    let has_room = (0..=2 * MAILBOX).all(|_| node.actor.notify(TestMessage { panics: false }));
+    assert!(!has_room, "the mailbox is full");
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let mut requests = Vec::new();
-    for _ in 0..4 * CLUSTER_MAILBOX {
+    for _ in 0..4_000 {
         let mut request = Box::pin(counter.spend(&node.limits, 1));
         assert!(request.as_mut().poll(&mut context).is_pending());
         requests.push(request);
     }
-    assert!(
-        !(0..2).all(|_| node.actor.notify(TestMessage { panics: false })),
-        "the mailbox is full"
-    );
-    node.limits.charge(counter.key, 99);
+    node.limits.add(&counter.0, 99);
 
     let outcomes = join_all(requests).await;
-    let allowed = outcomes
-        .iter()
-        .filter(|outcome| matches!(outcome, QuotaOutcome::Left(_)));
-    assert_eq!(allowed.count(), 2 * CLUSTER_MAILBOX - 100);
-    assert!(!outcomes.contains(&QuotaOutcome::Unknown));
+    let allowed = outcomes.iter().filter(|it| matches!(it, Some((true, _))));
+    assert_eq!(allowed.count(), 2_000 - 100);
+    assert!(!outcomes.contains(&None));
 }
 
 #[actix_rt::test]
@@ -470,39 +468,14 @@ async fn a_request_does_not_wait_for_a_stuck_actor_beyond_its_timeout() {
     stuck.await.expect("a running thread");
 
     let (counter, timeout) = (TestCounter::new(7, 1_000), Duration::from_millis(10));
-    let request = node.limits.request(
-        counter.key,
-        counter.window,
-        QuotaAction::Spend(400),
-        timeout,
-    );
-    assert_eq!(request.await, QuotaOutcome::Unknown);
-    assert_eq!(node.limits.stats().leases.unanswered, 1);
+    let limits: &dyn SharedCounters = &*node.limits;
+    assert_eq!(limits.ask(&counter.request(400), timeout).await, None);
+    assert_eq!(node.limits.stats().unanswered, 1);
 
     // The actor finds the message later, but nobody pays for it.
     drop(release);
-    assert_eq!(counter.left(&node.limits).await, QuotaOutcome::Left(1_000));
-}
-
-#[actix_rt::test]
-async fn a_used_up_limit_stays_so_if_no_decision_arrives() {
-    let thread = Arbiter::new();
-    let node = CountingNode::start(unconnected(), &thread.handle());
-    let (used_up, partly_used) = (TestCounter::new(7, 5), TestCounter::new(8, 6));
-    used_up.spend(&node.limits, 5).await;
-    partly_used.spend(&node.limits, 5).await;
-
-    thread.stop();
-    thread.join().expect("the actor's thread ends");
-
-    for (TestCounter { key, window }, expected) in [
-        (used_up, QuotaOutcome::UsedUp(0)),
-        (partly_used, QuotaOutcome::Unknown),
-    ] {
-        let (spend, timeout) = (QuotaAction::Spend(1), Duration::from_millis(10));
-        let outcome = node.limits.request(key, window, spend, timeout).await;
-        assert_eq!(outcome, expected);
-    }
+    counter.used(&node.limits).await;
+    assert_eq!(counter.used(&node.limits).await, Some(0));
 }
 
 /// Each request reserves 10 and turns out to cost 7, as with a budget.
@@ -516,13 +489,11 @@ fn every_cost_counts_once_while_the_actors_restart_under_load() {
     let client = async |node: &CountingNode, number: usize| {
         let (counter, spent) = &counters[number % counters.len()];
         while is_done.get().is_none() {
-            match counter.spend(&node.limits, 10).await {
-                QuotaOutcome::Left(_) => {
-                    node.limits.charge(counter.key, -3);
-                    spent.fetch_add(7, Ordering::Relaxed);
-                }
-                // On a busy machine, a node may consider the restarting owner silent.
-                outcome => assert_eq!(outcome, QuotaOutcome::Unknown),
+            // On a busy machine, a node may consider the restarting owner silent.
+            if let Some((is_allowed, _)) = counter.spend(&node.limits, 10).await {
+                assert!(is_allowed);
+                node.limits.add(&counter.0, -3);
+                spent.fetch_add(7, Ordering::Relaxed);
             }
             tokio::task::yield_now().await;
         }
@@ -556,17 +527,17 @@ fn every_cost_counts_once_while_the_actors_restart_under_load() {
     // A count includes quota that a node returns late, so it may take more than one.
     run(async {
         for (counter, spent) in &counters {
-            let expected = QuotaOutcome::Left((LIMIT - spent.load(Ordering::Relaxed)) as i64);
+            let expected = Some(spent.load(Ordering::Relaxed) as i64);
             let settled = async {
-                while counter.left(&nodes[0].limits).await != expected {
-                    tokio::time::sleep(LeaseKeeper::TICK).await;
+                while counter.used(&nodes[0].limits).await != expected {
+                    tokio::time::sleep(ClusterCounters::TICK).await;
                 }
             };
             let settled = tokio::time::timeout(TestCounter::PATIENCE, settled).await;
             assert!(
                 settled.is_ok(),
                 "{:?} instead of {expected:?}",
-                counter.left(&nodes[0].limits).await
+                counter.used(&nodes[0].limits).await
             );
         }
     });

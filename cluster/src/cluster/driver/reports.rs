@@ -52,7 +52,7 @@ impl Driver {
         });
 
         if is_serving && !self.ready.serving.borrow().0 {
-            self.leases.start_serving();
+            self.counters.start_serving();
         }
 
         // The proxy opens before load balancers hear that the node is ready.

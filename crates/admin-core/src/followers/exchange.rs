@@ -26,9 +26,10 @@ use troop_followers::endpoints::{
 use troop_followers::limits::FollowerLimits;
 use troop_followers::{ConnectedFollower, Followers, MemberLink};
 use troop_plugin::Services;
+use troop_ratelimit::SharedCounters;
 use troop_routing::balancer::upstream_health::TargetSelector;
 use troop_runtime::services::counters::Moment;
-use troop_runtime::services::quota::{Quota, set_window_offset};
+use troop_runtime::services::counters::set_window_offset;
 use troop_runtime::services::usage::{LastUse, UsageReport, hour};
 use uuid::Uuid;
 

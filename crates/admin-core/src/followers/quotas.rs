@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use troop_base::census::FollowerCensus;
 use troop_followers::limits::QuotaNews;
-use troop_followers::limits::messages::UsedQuota;
+use troop_ratelimit::KnownCount;
 
 use super::{KnownFollower, exchange, is_proxy};
 use crate::all_nodes::NodeQuery;
@@ -24,7 +24,7 @@ const NOTICEABLE_CHANGE: usize = 8;
 
 /// Tells the other members what clients have used through the sender's followers.
 #[derive(Serialize, Deserialize)]
-pub struct QuotaAnnouncement(Vec<UsedQuota>);
+pub struct QuotaAnnouncement(Vec<KnownCount>);
 
 impl NodeQuery for QuotaAnnouncement {
     const NAME: &'static str = "quota_announcement";
@@ -70,9 +70,9 @@ pub(super) fn take_census(context: &AdminContext, serving: &[&KnownFollower]) {
 
     // One that is cut off doesn't hear of new nodes, so it keeps its larger share.
     let known_nodes = cut_off.clone().filter_map(|it| it.known_nodes);
-    quota.set_followers(serving.len());
     quota.set_census(FollowerCensus {
         is_without_proxy: !is_proxy(context),
+        followers: serving.len(),
         proxying_nodes: known_nodes.fold(proxying_nodes(context), usize::min),
         cut_off: cut_off.count(),
         members_with_followers: connected.map(|it| it.member.as_u128()).collect(),
@@ -115,7 +115,7 @@ pub async fn finish(context: Arc<AdminContext>) {
     join_all(notices.map(|quotas| tell_members(Arc::clone(&context), quotas))).await;
 }
 
-async fn tell_members(context: Arc<AdminContext>, quotas: Vec<UsedQuota>) {
+async fn tell_members(context: Arc<AdminContext>, quotas: Vec<KnownCount>) {
     if !quotas.is_empty() {
         let body = serde_json::to_vec(&QuotaAnnouncement(quotas)).unwrap_or_default();
         context.peers.ask_all(QuotaAnnouncement::NAME, &body).await;

@@ -72,6 +72,14 @@ async fn root(call: AdminRequest) -> AdminResult {
         "configuration": &**node.configuration.load(),
         "pids": {"master": std::process::id(), "workers": [std::process::id()]},
     });
+    if call
+        .context
+        .schemas
+        .context()
+        .has(schema::validate::CLUSTER)
+    {
+        body["troop_shares_limits"] = true.into();
+    }
     if call.user.as_ref().is_some_and(|user| user.is_viewer()) {
         body["troop_hides_secrets"] = true.into();
     }

@@ -109,7 +109,13 @@ fn subschema(call: &AdminRequest, entity: &str, what: &str) -> Result<Value, Adm
             None => missing,
         }
     })?;
-    Ok(describe::subschema(&subschema, name, format(call)))
+    let context = call.context.schemas.context();
+    Ok(describe::subschema(
+        &subschema,
+        name,
+        &context,
+        format(call),
+    ))
 }
 
 /// Checks whether the schema would accept a body.

@@ -8,6 +8,7 @@ mod admin_api;
 mod canaries;
 mod credentials;
 mod health_checks;
+mod limits;
 mod log_servers;
 mod providers;
 mod requests;
@@ -83,6 +84,7 @@ pub fn find(settings: &Settings, snapshot: &Snapshot) -> Vec<Notice> {
         sharing::DEFAULTS,
         admin_api::DEFAULTS,
         health_checks::DEFAULTS,
+        limits::DEFAULTS,
     ];
 
     let notices = groups.into_iter().flatten().map(|default| {

@@ -19,6 +19,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use schema::Object;
+use schema::validate::CLUSTER;
 use troop_catalog::{Catalog, Row, Schemas};
 use troop_declarative::diff::{
     Ownership, RowDifference, differences, ignore_hidden_secrets, is_from_acme,
@@ -102,7 +103,10 @@ impl ConfiguredNode {
         let mut schemas = all_schemas(&settings);
         schemas
             .features
-            .retain(|feature| ![EXPRESSIONS, LISTENERS, TRADITIONAL].contains(feature));
+            .retain(|feature| ![CLUSTER, EXPRESSIONS, LISTENERS, TRADITIONAL].contains(feature));
+        if root["troop_shares_limits"] == true {
+            schemas.features.push(CLUSTER);
+        }
         let flavor = configuration["router_flavor"].as_str().unwrap_or_default();
         let router_flavor = flavor.parse::<RouterFlavor>().unwrap_or_default();
         schemas.features.extend(router_flavor.feature());

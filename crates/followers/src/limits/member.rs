@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -10,12 +10,11 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use troop_ratelimit::{SharedCounters, TakeRequest};
 use troop_runtime::services::Services;
 use troop_runtime::services::counters::groups::CounterGroups;
-use troop_runtime::services::counters::{CounterKey, Moment};
-use troop_runtime::services::quota::{CountOutcome, Quota, QuotaAction, QuotaOutcome};
 
-use super::messages::{self, Batch, MAX_OPEN_BATCHES, NamedWindow, Question, TOPIC, Verdict};
+use super::messages::{self, Batch, Decision, MAX_OPEN_BATCHES, TOPIC};
 use super::news::QuotaNews;
 use crate::Followers;
 
@@ -27,11 +26,11 @@ const OWNER_TIMEOUT: Duration = Duration::from_millis(400);
 const MAX_RUNNING: usize = 128;
 
 /// Responds to the followers' questions from now on.
-pub fn serve(followers: &Followers, quota: Arc<dyn Quota>, services: &Services) {
+pub fn serve(followers: &Followers, counters: Arc<dyn SharedCounters>, services: &Services) {
     let help = "Questions of followers about shared limits that this node has decided";
     let questions = (services.metrics).counter("troop_followers_limits_questions_total", help, &[]);
     let limits = Arc::new(MemberLimits {
-        quota,
+        counters,
         groups: CounterGroups::of(services),
         news: QuotaNews::of(services),
         questions: questions.with_label_values(&[""; 0]),
@@ -67,7 +66,7 @@ impl Default for FollowerTurns {
 }
 
 struct MemberLimits {
-    quota: Arc<dyn Quota>,
+    counters: Arc<dyn SharedCounters>,
     groups: Arc<CounterGroups>,
     news: Arc<QuotaNews>,
     questions: IntCounter,
@@ -78,148 +77,44 @@ impl MemberLimits {
         let Ok(_open) = turns.batches.try_acquire() else {
             return Err("too many questions about limits are waiting".to_owned());
         };
-        let Some(batch) = messages::decode::<Batch>(&body).filter(Batch::is_valid) else {
+        let Some(mut batch) = messages::decode::<Batch>(&body).filter(Batch::is_valid) else {
             return Err("the questions about limits are invalid".to_owned());
         };
         drop(body);
 
         let end = Instant::now() + OWNER_TIMEOUT;
-        let size = batch.charges.len().max(batch.questions.len());
+        let size = batch.charges.len().max(batch.requests.len());
         let _running = turns.questions.acquire_many(size as u32).await;
 
-        let charges = batch.charges.iter();
-        join_all(charges.map(|(window, cost)| self.charge(window, *cost, end))).await;
-
-        self.questions.inc_by(batch.questions.len() as u64);
-        let questions = batch.questions.iter();
-        let verdicts = join_all(questions.map(|question| self.decide(question, end))).await;
-
-        for (question, verdict) in batch.questions.iter().zip(&verdicts) {
-            for (window, left) in question.rests(verdict) {
-                self.news.note(self.with_real_group(&window), left);
+        // A follower must not be able to invent groups, which decide what a full table drops.
+        for (mut window, cost) in batch.charges {
+            window.group = self.groups.real_group(window.group);
+            self.counters.add(&window, cost);
+            self.news.add(window, cost);
+        }
+        for limit in batch.requests.iter_mut().flat_map(|it| &mut it.limits) {
+            for window in limit.previous.iter_mut().chain([&mut limit.window]) {
+                window.group = self.groups.real_group(window.group);
             }
         }
-        Ok(messages::encode(&verdicts))
+
+        self.questions.inc_by(batch.requests.len() as u64);
+        let requests = batch.requests.iter();
+        let decisions = join_all(requests.map(|request| self.decide(request, end))).await;
+        Ok(messages::encode(&decisions))
     }
 
-    /// A follower must not be able to invent groups, which decide what a full table drops.
-    fn with_real_group(&self, window: &NamedWindow) -> NamedWindow {
-        let group = self.key(window).group();
-        NamedWindow { group, ..*window }
-    }
-
-    fn key(&self, window: &NamedWindow) -> CounterKey {
-        self.groups.key(window.group, window.name)
-    }
-
-    async fn charge(&self, window: &NamedWindow, cost: i64, end: Instant) {
-        // The follower may have asked another member about this window.
-        let key = self.key(window);
-        if self.quota.left(key).is_none() {
-            self.request(window, QuotaAction::Check, end).await;
-        }
-        self.quota.charge(key, cost);
-
-        if let Some(left) = self.quota.left(key) {
-            self.news.add(self.with_real_group(window), cost, left);
-        }
-    }
-
-    async fn decide(&self, question: &Question, end: Instant) -> Verdict {
-        let outcome = match question {
-            Question::CountRequest(windows) => return self.count_request(windows, end).await,
-            Question::Spend(window, cost) => self.act(window, QuotaAction::Spend(*cost), end).await,
-            Question::Check(window) => self.act(window, QuotaAction::Check, end).await,
-            Question::Read(window) => {
-                let read = QuotaAction::Count { since: Moment(0) };
-                self.request(window, read, end).await
-            }
-        };
-
-        match outcome {
-            QuotaOutcome::Left(left) => Verdict::Allowed(vec![left]),
-            QuotaOutcome::UsedUp(left) => Verdict::UsedUp(vec![left]),
-            QuotaOutcome::Unknown => Verdict::Unknown,
-            QuotaOutcome::TooManyWindows => Verdict::TooManyWindows,
-        }
-    }
-
-    /// Uses this node's portion of a window, or else asks its owner.
-    async fn act(&self, window: &NamedWindow, action: QuotaAction, end: Instant) -> QuotaOutcome {
-        let (key, now) = (self.key(window), SystemTime::now().into());
-        match self.quota.attempt(key, window.limit, action, now) {
-            QuotaOutcome::Unknown => self.request(window, action, end).await,
-            known => known,
-        }
-    }
-
-    async fn request(
-        &self,
-        named: &NamedWindow,
-        action: QuotaAction,
-        end: Instant,
-    ) -> QuotaOutcome {
-        let (key, window) = (self.key(named), named.window());
+    async fn decide(&self, request: &TakeRequest, end: Instant) -> Decision {
         let timeout = end.saturating_duration_since(Instant::now());
-        let asking = match named.client {
-            Some(client) => self.quota.request_for(client, key, window, action, timeout),
-            None => self.quota.request(key, window, action, timeout),
-        };
-        asking.await
-    }
-
-    /// Counts a request in all windows of its client, or in none.
-    async fn count_request(&self, windows: &[NamedWindow], end: Instant) -> Verdict {
-        let Some(first) = windows.first() else {
-            return Verdict::Allowed(Vec::new());
+        let Some(response) = self.counters.ask(request, timeout).await else {
+            let known = request.read_windows();
+            return Decision::Undecided(known.map(|it| self.counters.last_count(it)).collect());
         };
 
-        // Whether a client is fast depends on its requests through all of this node's followers.
-        if let Some(client) = first.client
-            && (self.quota).is_slow(
-                self.groups.key(first.group, client.into()),
-                SystemTime::now().into(),
-            )
-        {
-            let keyed = Vec::from_iter(windows.iter().map(|it| (self.key(it), it.window())));
-            let timeout = end.saturating_duration_since(Instant::now());
-            match self.quota.count(client, &keyed, timeout).await {
-                CountOutcome::Counted(left) => return Verdict::Allowed(left),
-                CountOutcome::Rejected(left) => return Verdict::UsedUp(left),
-                CountOutcome::SpendEach => {}
-                _ => return Verdict::Unknown,
-            }
+        let counted = request.counted(&response);
+        for (window, counts) in request.windows().zip(&response.counts) {
+            self.news.note(*window, counts.used.saturating_add(counted));
         }
-        self.spend_each(windows, end).await
-    }
-
-    async fn spend_each(&self, windows: &[NamedWindow], end: Instant) -> Verdict {
-        let mut all_left = Vec::with_capacity(windows.len());
-        for (index, window) in windows.iter().enumerate() {
-            let outcome = self.act(window, QuotaAction::Spend(1), end).await;
-            if let QuotaOutcome::Left(left) = outcome {
-                all_left.push(left);
-                continue;
-            }
-
-            // The request doesn't count in the shorter windows either.
-            for (shorter, left) in windows.iter().zip(&mut all_left) {
-                self.quota.refund(self.key(shorter), 1);
-                *left += 1;
-            }
-
-            return match outcome {
-                QuotaOutcome::UsedUp(left) => {
-                    let longer = windows[index + 1..].iter();
-                    let known = |it: &NamedWindow| self.quota.left(self.key(it));
-                    all_left.push(left);
-                    all_left.extend(longer.map(|it| known(it).unwrap_or(it.whole())));
-                    Verdict::UsedUp(all_left)
-                }
-                QuotaOutcome::TooManyWindows => Verdict::TooManyWindows,
-                QuotaOutcome::Left(_) | QuotaOutcome::Unknown => Verdict::Unknown,
-            };
-        }
-        Verdict::Allowed(all_left)
+        Decision::Decided(response)
     }
 }

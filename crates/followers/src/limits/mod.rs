@@ -4,14 +4,12 @@
 //! decides it like one of its own. So members keep nothing for each follower, and one that
 //! disappears takes no quota with it. Without a member, it allows its share of what is left.
 
+mod charges;
 pub mod follower;
 pub mod member;
 pub mod messages;
 mod news;
 mod saving;
-mod share;
-mod used;
-mod windows;
 
 use std::time::SystemTime;
 
@@ -20,6 +18,7 @@ use troop_runtime::services::counters::Moment;
 pub use follower::FollowerLimits;
 pub use news::QuotaNews;
 
-fn now() -> Moment {
-    SystemTime::now().into()
+/// The time of the windows, in milliseconds since the Unix epoch.
+fn now() -> u64 {
+    Moment::from(SystemTime::now()).0
 }

@@ -6,14 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use troop_ratelimit::{KnownCount, KnownCounts, Outage, Window};
 use troop_runtime::services::Services;
 
-use super::messages::{
-    self, MAX_QUOTAS, NamedWindow, QUOTAS_TOPIC, QuotaPage, QuotaPageRequest, UsedQuota,
-};
+use super::messages::{self, MAX_QUOTAS, QUOTAS_TOPIC, QuotaPage, QuotaPageRequest};
 use super::now;
-use super::share::LocalShare;
-use super::used::{MAX_WINDOWS, UsedQuotas};
 use crate::{CallError, ConnectedMember, Followers, MemberLink};
 
 /// How long before the end of a connection a follower may have missed notices, in milliseconds.
@@ -23,7 +20,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// On a member: the counts in its responses to followers, and in those of other members.
 #[derive(Default)]
 pub struct QuotaNews {
-    used: Mutex<UsedQuotas>,
+    used: Mutex<KnownCounts>,
     /// The windows to announce, and for each whether other members need it too.
     unsent: Mutex<HashMap<u128, bool>>,
 }
@@ -37,45 +34,48 @@ impl QuotaNews {
     /// Responds to followers that ask for what they have missed.
     pub(super) fn serve(self: Arc<Self>, followers: &Followers) {
         followers.on_call(QUOTAS_TOPIC, move |_, body| {
-            let page = messages::decode(&body).map(|request| self.used.lock().page(request));
-            let response = page.map(|page| messages::encode(&page));
+            let response = messages::decode(&body).map(|QuotaPageRequest { since, first }| {
+                let (quotas, next) = self.used.lock().page(first, since, MAX_QUOTAS);
+                messages::encode(&QuotaPage { quotas, next })
+            });
             std::future::ready(response.ok_or_else(|| "the request is invalid".to_owned()))
         });
     }
 
-    /// Notes what was left after a decision.
-    pub(super) fn note(&self, window: NamedWindow, left: i64) {
-        if window.is_long() && self.used.lock().note(UsedQuota::new(window, left)) {
-            self.queue(window.name, true);
+    /// Notes what was used after a decision.
+    pub(super) fn note(&self, window: Window, used: i64) {
+        let at = now();
+        if window.is_long() && self.used.lock().note(KnownCount { window, used, at }) {
+            self.queue(window.id, true);
         }
     }
 
-    /// Notes a cost. `left` may be outdated, so it is only used for a window that isn't known.
-    pub(super) fn add(&self, window: NamedWindow, cost: i64, left: i64) {
-        if window.is_long() && self.used.lock().add(cost, UsedQuota::new(window, left)) {
-            self.queue(window.name, true);
+    /// Notes a cost.
+    pub(super) fn add(&self, window: Window, cost: i64) {
+        if window.is_long() && self.used.lock().add(window, cost, now()) {
+            self.queue(window.id, true);
         }
     }
 
     /// Notes what another member has announced.
-    pub fn merge(&self, quotas: Vec<UsedQuota>) {
+    pub fn merge(&self, quotas: Vec<KnownCount>) {
         for quota in quotas {
             if self.used.lock().note(quota) {
-                self.queue(quota.window.name, false);
+                self.queue(quota.window.id, false);
             }
         }
     }
 
-    fn queue(&self, name: u128, is_for_members: bool) {
+    fn queue(&self, id: u128, is_for_members: bool) {
         let mut unsent = self.unsent.lock();
-        if unsent.len() < MAX_WINDOWS {
-            *unsent.entry(name).or_default() |= is_for_members;
+        if unsent.len() < KnownCounts::MAX_WINDOWS {
+            *unsent.entry(id).or_default() |= is_for_members;
         }
     }
 
     /// Sends one notice with news to this member's followers. Returns what the other members need
     /// of it, or `None` if there is no news.
-    pub fn announce(&self, followers: &Followers) -> Option<Vec<UsedQuota>> {
+    pub fn announce(&self, followers: &Followers) -> Option<Vec<KnownCount>> {
         let mut unsent = self.unsent.lock();
         let taken: Vec<_> = unsent.extract_if(|_, _| true).take(MAX_QUOTAS).collect();
         drop(unsent);
@@ -84,8 +84,8 @@ impl QuotaNews {
         }
 
         let (mut all, mut for_members) = (Vec::new(), Vec::new());
-        for (name, is_for_members) in taken {
-            let quota = self.used.lock().get(name);
+        for (id, is_for_members) in taken {
+            let quota = self.used.lock().get(id);
             all.extend(quota);
             for_members.extend(quota.filter(|_| is_for_members));
         }
@@ -94,9 +94,9 @@ impl QuotaNews {
     }
 }
 
-/// On a follower: keeps its share informed through whichever member it is connected to.
-pub(super) fn follow(link: &MemberLink, share: Arc<LocalShare>) {
-    let notified = Arc::clone(&share);
+/// On a follower: keeps its counts current through whichever member it is connected to.
+pub(super) fn follow(link: &MemberLink, outage: Arc<Outage>) {
+    let notified = Arc::clone(&outage);
     link.on_notice(QUOTAS_TOPIC, move |body| {
         note_all(&notified, messages::decode(&body).unwrap_or_default());
     });
@@ -108,7 +108,7 @@ pub(super) fn follow(link: &MemberLink, share: Arc<LocalShare>) {
             let member = connections.borrow_and_update().clone();
             let mut is_complete = false;
             if let Some(member) = member {
-                match fetch_missed(&member, &share, since).await {
+                match fetch_missed(&member, &outage, since).await {
                     Ok(()) => is_complete = true,
                     Err(error) => tracing::debug!(%error, "cannot get the quotas that are used"),
                 }
@@ -118,7 +118,7 @@ pub(super) fn follow(link: &MemberLink, share: Arc<LocalShare>) {
                 return;
             }
             if is_complete {
-                since = now().0.saturating_sub(MISSED_BEFORE_END);
+                since = now().saturating_sub(MISSED_BEFORE_END);
             }
         }
     });
@@ -126,7 +126,7 @@ pub(super) fn follow(link: &MemberLink, share: Arc<LocalShare>) {
 
 async fn fetch_missed(
     member: &ConnectedMember,
-    share: &LocalShare,
+    outage: &Outage,
     since: u64,
 ) -> Result<(), CallError> {
     let mut next = Some(0);
@@ -135,14 +135,14 @@ async fn fetch_missed(
         let response = member.call(QUOTAS_TOPIC, request, PAGE_TIMEOUT).await?;
 
         let page: QuotaPage = messages::decode(&response).unwrap_or_default();
-        note_all(share, page.quotas);
+        note_all(outage, page.quotas);
         next = page.next;
     }
     Ok(())
 }
 
-fn note_all(share: &LocalShare, quotas: Vec<UsedQuota>) {
-    let mut used = share.used.lock();
+fn note_all(outage: &Outage, quotas: Vec<KnownCount>) {
+    let mut used = outage.known.lock();
     for quota in quotas {
         used.note(quota);
     }

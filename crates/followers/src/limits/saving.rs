@@ -9,11 +9,12 @@ use std::time::Duration;
 use prometheus::IntCounter;
 use serde::Serialize;
 use tokio::sync::Mutex;
+use troop_ratelimit::Outage;
 use troop_runtime::services::disk_cache::DiskCache;
 
+use super::charges::{Charge, WaitingCharges};
 use super::messages::MAX_BATCH;
-use super::share::{Charge, LocalShare};
-use super::used::UsedQuotas;
+use super::now;
 
 const COUNTS_KEY: &str = "counts of rate limits";
 const CHARGES_KEY: &str = "charges of rate limits";
@@ -22,9 +23,10 @@ const CHARGES_KEY: &str = "charges of rate limits";
 const INTERVAL: Duration = Duration::from_secs(5);
 const SAVED_PER_SECOND: usize = 2_000;
 
-/// A follower's share, and its copy on disk.
+/// What a follower knows and owes, and its copy on disk.
 pub(super) struct SavedShare {
-    pub share: Arc<LocalShare>,
+    pub outage: Arc<Outage>,
+    pub charges: WaitingCharges,
     disk: DiskCache,
     /// Whether the last save has been made. It is locked during each one.
     has_finished: Mutex<bool>,
@@ -33,19 +35,28 @@ pub(super) struct SavedShare {
 }
 
 impl SavedShare {
-    pub async fn load(disk: &DiskCache, nodes: usize, lost_costs: IntCounter) -> Self {
-        let used = UsedQuotas::from_saved(disk.load(COUNTS_KEY).await.unwrap_or_default());
+    pub async fn load(disk: &DiskCache, lost_costs: IntCounter) -> Self {
+        let counts = disk.load(COUNTS_KEY).await.unwrap_or_default();
         let charges: Vec<Charge> = disk.load(CHARGES_KEY).await.unwrap_or_default();
-        let has_charges = Mutex::new(!charges.is_empty());
-
-        let share = Arc::new(LocalShare::new(used, charges, nodes, lost_costs));
-        share.drop_ended();
-        Self {
-            share,
+        let saved = Self {
+            outage: Arc::default(),
+            charges: WaitingCharges::new(lost_costs),
             disk: disk.clone(),
             has_finished: Mutex::new(false),
-            has_charges,
+            has_charges: Mutex::new(!charges.is_empty()),
+        };
+
+        saved.outage.known.lock().restore(counts);
+        for (window, cost) in charges {
+            saved.charges.put_back(window, cost);
         }
+        saved.drop_ended();
+        saved
+    }
+
+    fn drop_ended(&self) {
+        self.outage.known.lock().drop_ended(now());
+        self.charges.drop_ended(now());
     }
 
     /// Runs until [`Self::finish`]. Charges are only saved while they can't be sent.
@@ -54,18 +65,18 @@ impl SavedShare {
         loop {
             let delay = Duration::from_secs((saved_counts / SAVED_PER_SECOND) as u64);
             tokio::time::sleep(INTERVAL + delay).await;
-            self.share.drop_ended();
+            self.drop_ended();
 
             let has_finished = self.has_finished.lock().await;
             if *has_finished {
                 return;
             }
-            if self.share.used.lock().take_changed() {
+            if self.outage.known.lock().take_changed() {
                 saved_counts = self.save_counts().await;
             }
 
             let mut has_charges = self.has_charges.lock().await;
-            let mut charges = self.share.charges.all();
+            let mut charges = self.charges.all();
             charges.retain(|(window, _)| window.is_long());
             if !charges.is_empty() && !can_send() {
                 *has_charges = true;
@@ -80,7 +91,7 @@ impl SavedShare {
         if std::mem::take(&mut *has_charges) {
             self.save(CHARGES_KEY, &Vec::<Charge>::new()).await;
         }
-        self.share.charges.take(MAX_BATCH)
+        self.charges.take(MAX_BATCH)
     }
 
     /// Leaves the counts and the waiting charges to the next process.
@@ -92,7 +103,7 @@ impl SavedShare {
 
         // These charges no longer wait here, so no later batch may erase them.
         let mut has_charges = self.has_charges.lock().await;
-        let charges = self.share.charges.take(usize::MAX);
+        let charges = self.charges.take(usize::MAX);
         if std::mem::take(&mut *has_charges) || !charges.is_empty() {
             self.save(CHARGES_KEY, &charges).await;
         }
@@ -100,7 +111,7 @@ impl SavedShare {
 
     /// Returns their number.
     async fn save_counts(&self) -> usize {
-        let counts = self.share.used.lock().to_saved();
+        let counts = self.outage.known.lock().to_saved();
         self.save(COUNTS_KEY, &counts).await;
         counts.len()
     }

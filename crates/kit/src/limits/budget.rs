@@ -7,7 +7,7 @@ use troop_plugin::Services;
 use troop_runtime::services::counters::Moment;
 
 use super::advanced::AdvancedLimit;
-use super::advanced::counting::{CountedIn, CountingOptions, LimitCounters};
+use super::advanced::usage::{CountingOptions, LimitCounters};
 use super::store::CounterStore;
 
 /// The highest limit that counters can hold.
@@ -45,7 +45,6 @@ pub struct ReservedCost {
     budget: Budget,
     client: String,
     at: Moment,
-    place: CountedIn,
     reserved: i64,
     spent: i64,
     pub balance: BudgetBalance,
@@ -63,12 +62,13 @@ impl Budget {
             store: options.store,
             is_sliding: options.is_sliding,
             has_penalty: false,
+            has_estimates: true,
         };
         Self(Arc::new(LimitCounters::new(vec![limit], options, services)))
     }
 
-    /// Counts `cost`, at least 1, if this much is left. While a cluster's owner of the counter
-    /// doesn't respond, this node allows its proportion of the limit.
+    /// Counts `cost`, at least 1, if this much is left. While the counter is unavailable, this node
+    /// allows its share of what is left.
     pub async fn reserve(
         &self,
         client: String,
@@ -76,7 +76,7 @@ impl Budget {
         now: Moment,
     ) -> Result<ReservedCost, BudgetBalance> {
         let cost = cost.clamp(1, MAX_BUDGET + 1) as i64;
-        let (usages, place) = self.0.take(&client, cost, now, false).await;
+        let usages = self.0.take(&client, cost, now, false).await;
         let usage = usages.first().expect("a budget has one limit");
         let balance = BudgetBalance {
             remaining: usage.remaining as u64,
@@ -89,7 +89,6 @@ impl Budget {
             budget: self.clone(),
             client,
             at: now,
-            place,
             reserved: cost,
             spent: 0,
             balance,
@@ -98,16 +97,11 @@ impl Budget {
 
     /// What a client has spent and reserved. `None` if the counter is unavailable.
     pub async fn used(&self, client: &str, now: Moment) -> Option<u64> {
-        Some(self.0.used(client, now).await?.ceil() as u64)
+        Some(self.0.used(client, now).await?.first()?.ceil() as u64)
     }
 }
 
 impl ReservedCost {
-    /// Whether only this node has counted it: the store is local, or was unavailable.
-    pub fn is_local(&self) -> bool {
-        self.place == CountedIn::Node
-    }
-
     /// Leaves the cost counted.
     pub fn keep(mut self) {
         self.spent = self.reserved;
@@ -123,8 +117,7 @@ impl Drop for ReservedCost {
     fn drop(&mut self) {
         let amount = self.spent - self.reserved;
         if amount != 0 {
-            let counters = &self.budget.0;
-            counters.correct(&self.client, amount, self.at, self.place);
+            self.budget.0.adjust(&self.client, amount, self.at);
         }
     }
 }
@@ -132,7 +125,7 @@ impl Drop for ReservedCost {
 #[cfg(test)]
 mod tests {
     use troop_plugin::testing::run;
-    use troop_runtime::services::quota::Quota;
+    use troop_ratelimit::SharedCounters;
 
     use super::*;
     use crate::limits::testing::ExactQuota;
@@ -142,7 +135,7 @@ mod tests {
     /// 100 in a sliding minute, on a node and in a cluster.
     fn budgets() -> [Budget; 2] {
         let services = Arc::new(Services::default());
-        let quota: Arc<dyn Quota> = Arc::new(ExactQuota::default());
+        let quota: Arc<dyn SharedCounters> = Arc::new(ExactQuota::default());
         assert!(services.quota.set(quota).is_ok());
         let local = CounterStore::Local(Arc::clone(&services.counters));
         [local, CounterStore::Cluster(Arc::clone(&services))].map(|store| {

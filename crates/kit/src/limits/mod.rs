@@ -3,10 +3,10 @@
 pub mod advanced;
 pub mod budget;
 pub mod headers;
+pub mod limiter;
 pub mod owner;
 pub mod reasons;
 pub mod resets;
-pub mod shared;
 pub mod store;
 pub mod testing;
 pub mod window;
@@ -62,6 +62,7 @@ pub fn address(x: &Exchange) -> Identifier<'static> {
 }
 
 /// The counters are not available. The reason is already logged.
+#[derive(Debug)]
 pub struct CountersUnavailable;
 
 /// The part of a counter's key that depends on the plugin's configuration. Configurations with the
@@ -223,7 +224,39 @@ pub fn check_order(limits: &Map<String, Value>, prefix: &str) -> Result<(), Stri
 
 #[cfg(test)]
 mod tests {
+    use troop_plugin::testing::env;
+
     use super::*;
+
+    #[test]
+    fn windows_have_names_of_their_own() {
+        let env = env();
+        let scopes =
+            ["rate-limiting", "response-ratelimiting"].map(|plugin| CounterScope::of(plugin, &env));
+        let identifiers = [
+            Identifier::Text("a"),
+            Identifier::Text("ab"),
+            Identifier::Id(Uuid::nil()),
+        ];
+        let windows = [
+            (Period::Minute, 0),
+            (Period::Minute, 60_000),
+            (Period::Hour, 0),
+            (Period::Month, 0),
+        ];
+
+        let mut names = std::collections::HashSet::new();
+        for scope in &scopes {
+            for identifier in &identifiers {
+                for name in ["", "b", "ab"] {
+                    for (period, start) in windows {
+                        let shared = scope.shared_name(identifier, name, period, Moment(start));
+                        assert!(names.insert(shared), "{period:?} {identifier:?} {name}");
+                    }
+                }
+            }
+        }
+    }
 
     #[test]
     fn only_long_identifiers_are_hashed_in_redis_keys() {

@@ -5,24 +5,43 @@ use std::time::Duration;
 
 use schema::Violations;
 use troop_plugin::{Env, Services};
+use troop_ratelimit::Outage;
 use troop_runtime::services::counters::Counters;
 use troop_runtime::services::redis::{RedisClient, RedisServers};
 use troop_runtime::services::redis_counters::SyncedCounters;
 
 use crate::redis_options::RedisOptions;
 
-/// Where the counters are. The plugin decides what it counts, and what happens if they are
-/// unavailable.
+/// How often a node without a `sync_rate` tries to give Redis what it has allowed in an outage.
+const RETRY_PERIOD: Duration = Duration::from_millis(250);
+
+/// Where the counters of a [`Limiter`](super::limiter::Limiter) are.
 #[derive(Clone)]
 pub enum CounterStore {
     Local(Arc<Counters>),
     /// Shared through [`Services::quota`]. Local while the node has none.
     Cluster(Arc<Services>),
-    Redis {
-        redis: Arc<dyn RedisClient>,
-        /// With a `sync_rate`, this node's copy of the counters.
-        synced: Option<Arc<SyncedCounters>>,
-    },
+    Redis(RedisStore),
+}
+
+/// Counters in Redis.
+#[derive(Clone)]
+pub struct RedisStore {
+    pub(super) client: Arc<dyn RedisClient>,
+    /// With a `sync_rate`, this node's copy of the counters. Without one, it only has the costs
+    /// that wait for the end of an outage.
+    pub(super) synced: Arc<SyncedCounters>,
+    pub(super) is_synced: bool,
+    /// All limits of a node that use Redis share this.
+    pub(super) outage: Arc<Outage>,
+    services: Arc<Services>,
+}
+
+impl RedisStore {
+    /// The number of nodes that this one knows of, which are assumed to use the same Redis.
+    pub(super) fn nodes(&self) -> usize {
+        self.services.quota.get().map_or(1, |shared| shared.nodes())
+    }
 }
 
 impl CounterStore {
@@ -37,11 +56,14 @@ impl CounterStore {
         Ok(match policy {
             Some("redis") => {
                 let servers = servers()?;
-                let synced = sync_period.map(|period| servers.synced_counters(services, period));
-                Self::Redis {
-                    redis: servers.client(services)?,
-                    synced: synced.transpose()?,
-                }
+                let period = sync_period.unwrap_or(RETRY_PERIOD);
+                Self::Redis(RedisStore {
+                    client: servers.client(services)?,
+                    synced: servers.synced_counters(services, period)?,
+                    is_synced: sync_period.is_some(),
+                    outage: services.shared.get(Outage::default),
+                    services: Arc::clone(services),
+                })
             }
             Some("cluster") => Self::Cluster(Arc::clone(services)),
             _ => Self::Local(Arc::clone(&services.counters)),

@@ -115,6 +115,7 @@ fn schemas_are_those_of_kong() {
     let described = schema::describe::subschema(
         &plugin.subschema(),
         "mine",
+        &schema::ValidationContext::bare(),
         schema::describe::SchemaFormat::Kong,
     );
     let fields = described["fields"].as_array().expect("a list");

@@ -62,11 +62,11 @@ impl NodeQuery for NodeLoadQuery {
             "connections": context.running.connections().active,
             "round_trip_ms": round_trips,
             "shared_limits": {
-                // A window with an allowance can be in both numbers, so they aren't added up.
-                "counters": limits.leases.held.max(limits.leases.owned),
-                "waited": limits.leases.waited,
-                "unanswered": limits.leases.unanswered,
-                "local_only": limits.locally_counted,
+                // A window with a batch can be in both numbers, so they aren't added up.
+                "counters": limits.held.max(limits.owned),
+                "waited": limits.waited,
+                "unanswered": limits.unanswered,
+                "local_only": limits.decided_alone,
             },
         });
         Some(NodeLoadReport {

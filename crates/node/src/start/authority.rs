@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::Arbiter;
-use cluster::lease::{QuotaStore, StoredWindow};
+use cluster::counters::{CounterDisk, StoredWindow};
 use troop_admin_core::context::TROOP_VERSION;
 use troop_admin_core::followers::wait::WaitingWriter;
 use troop_authority::entity_writer::PluginChanges;
@@ -23,7 +23,7 @@ use crate::saved_limits::SavedLimits;
 use crate::start::actors::Actors;
 use crate::start::storage::Storage;
 use crate::takeover::follow::{Follower, TakeoverProblems};
-use troop_actors::rate_limits::{ClusterCounters, RateLimits};
+use troop_actors::rate_limits::RateLimits;
 use troop_actors::vaults::SecretAuthority;
 
 pub struct ChosenAuthority {
@@ -143,16 +143,15 @@ pub async fn choose(
 /// The counters of a cluster's limits in the node's store.
 struct StoredCounters(Arc<EmbeddedStore>);
 
-impl QuotaStore for StoredCounters {
-    fn load(&self, restore: &mut dyn FnMut(&[u8])) -> Result<bool, String> {
-        self.0
-            .read_windows(restore)
-            .map_err(|error| reasons(&error))
+impl CounterDisk for StoredCounters {
+    fn load(&self, restore: &mut dyn FnMut(&[u8])) -> std::io::Result<bool> {
+        let loaded = self.0.read_windows(restore);
+        loaded.map_err(|error| std::io::Error::other(reasons(&error)))
     }
 
-    fn save(&self, windows: &[StoredWindow], now: u64, complete: bool) -> Result<(), String> {
+    fn save(&self, windows: &[StoredWindow], now: u64, complete: bool) -> std::io::Result<()> {
         let saved = self.0.save_windows(windows, now, complete);
-        saved.map_err(|error| reasons(&error))
+        saved.map_err(|error| std::io::Error::other(reasons(&error)))
     }
 }
 
@@ -164,17 +163,14 @@ async fn restore_counters(
     let store = Arc::new(StoredCounters(Arc::clone(&storage.store)));
     let max_counters = settings.cluster_max_counters as usize;
 
-    let keeper = replication.lease_keeper();
-    tokio::task::spawn_blocking(move || keeper.lock().use_store(store, max_counters))
+    let counters = Arc::clone(replication.limits());
+    tokio::task::spawn_blocking(move || counters.use_disk(store, max_counters))
         .await
         .map_err(|error| StartError::Cluster(reasons(&error)))
 }
 
 fn start_rate_limits(actors: &Actors, replication: Option<&Replication>) {
-    let cluster = replication.map(|replication| ClusterCounters {
-        leases: replication.lease_keeper(),
-        allowances: Arc::clone(replication.limits()),
-    });
+    let cluster = replication.map(|replication| Arc::clone(replication.limits()));
 
     // In a cluster, the actor runs beside the connections to other nodes, which were started on
     // this thread. On any other, each question to an owner would wake four more threads.

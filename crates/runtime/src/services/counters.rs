@@ -11,7 +11,7 @@ pub mod transfer;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use actix::Message;
@@ -22,7 +22,6 @@ use troop_base::eviction::{self, EvictionCandidate};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 use crate::services::mailbox::Mailbox;
-use crate::services::quota::window_offset;
 
 /// Number of shards: enough to avoid contention and to sweep each one quickly.
 const SHARDS: usize = 256;
@@ -77,13 +76,22 @@ impl Period {
 /// One value per period.
 pub type Periods<T> = [T; 6];
 
+static WINDOW_OFFSET: AtomicI64 = AtomicI64::new(0);
+
+/// Shifts each [`Moment`] by this many milliseconds, so that a follower has its member's windows.
+/// The expiry of clients' credentials doesn't follow, as the member's clock may be the wrong one.
+pub fn set_window_offset(millis: i64) {
+    WINDOW_OFFSET.store(millis, Ordering::Relaxed);
+}
+
 /// A time, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub u64);
 
 impl From<SystemTime> for Moment {
     fn from(time: SystemTime) -> Self {
-        Self(clock::unix_millis(time).saturating_add_signed(window_offset()))
+        let offset = WINDOW_OFFSET.load(Ordering::Relaxed);
+        Self(clock::unix_millis(time).saturating_add_signed(offset))
     }
 }
 
@@ -145,6 +153,11 @@ impl CounterKey {
     /// A number that all keys with the same [`Salt`] have in common, on all nodes.
     pub fn group(self) -> u32 {
         (self.0 >> 64) as u32
+    }
+
+    /// The key as a number, which only means something in this process.
+    pub fn to_bits(self) -> u128 {
+        self.0
     }
 
     /// The key of one of its windows.

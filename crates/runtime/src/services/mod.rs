@@ -22,7 +22,6 @@ pub mod network;
 pub mod own_ports;
 pub mod printable;
 pub mod queue;
-pub mod quota;
 pub mod recent_requests;
 pub mod redact;
 pub mod redis;
@@ -95,8 +94,8 @@ pub struct Services {
     pub redactor: Arc<redact::Redactor>,
     /// Connections to Redis servers. `None` only in tests.
     pub redis: Option<Arc<dyn redis::RedisClients>>,
-    /// Rate limits shared by the nodes of a cluster. Set if the node is in one.
-    pub quota: OnceLock<Arc<dyn quota::Quota>>,
+    /// The counters of limits with the policy `cluster`. Unset on a lone node without a database.
+    pub quota: OnceLock<Arc<dyn troop_ratelimit::SharedCounters>>,
     /// Failed authentications that an address may have per minute; 0 for no limit.
     pub auth_failure_limit: AtomicU32,
     /// Whether other nodes may have revoked credentials that this one still has (`pg_max_refusal`).

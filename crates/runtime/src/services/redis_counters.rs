@@ -112,7 +112,7 @@ pub async fn read(
 }
 
 /// Adds an amount to these counters and reads the others, in one round trip. Returns the previous
-/// counts of the first ones, and those of the others.
+/// counts of the first ones, and those of the others. An amount of 0 creates no counter.
 pub async fn count_and_read(
     client: &dyn RedisClient,
     counted: &[RedisCounter],
@@ -121,7 +121,11 @@ pub async fn count_and_read(
 ) -> Result<(Vec<i64>, Vec<i64>), RedisError> {
     let mut commands = Pipeline::new();
     for window in counted {
-        commands.add_command(window.increment_command(amount));
+        if amount == 0 {
+            commands.cmd("GET").arg(&window.key);
+        } else {
+            commands.add_command(window.increment_command(amount));
+        }
     }
     for window in others {
         commands.cmd("GET").arg(&window.key);
@@ -287,13 +291,23 @@ impl SyncedCounters {
         windows: &[RedisCounter],
         limits: &Periods<Option<f64>>,
     ) -> Result<TakeResult, RedisError> {
-        let unknown = self.refresh(windows, WithoutRedis::Fail).await?;
-        let first = self.count_first(&unknown).await?;
-        Ok(self.decide(windows, &first, limits, 1, FirstRequest::Omitted))
+        (self.try_spend(windows, limits, 1, FirstRequest::Omitted)).await
     }
 
-    /// Like [`SyncedCounters::take`], for a request that counts as `cost` requests. Counts locally
-    /// if Redis doesn't respond.
+    /// Like [`SyncedCounters::take`], for a request that counts as `cost` requests.
+    pub async fn try_spend(
+        &self,
+        windows: &[RedisCounter],
+        limits: &Periods<Option<f64>>,
+        cost: i64,
+        mode: FirstRequest,
+    ) -> Result<TakeResult, RedisError> {
+        let unknown = self.refresh(windows, WithoutRedis::Fail).await?;
+        let first = self.count_first(&unknown).await?;
+        Ok(self.decide(windows, &first, limits, cost, mode))
+    }
+
+    /// Like [`SyncedCounters::try_spend`], but counts locally if Redis doesn't respond.
     pub async fn spend(
         &self,
         windows: &[RedisCounter],
@@ -304,6 +318,20 @@ impl SyncedCounters {
         let unknown = self.refresh(windows, WithoutRedis::CountLocally).await;
         let first = self.count_first(&unknown.unwrap_or_default()).await;
         self.decide(windows, &first.unwrap_or_default(), limits, cost, mode)
+    }
+
+    /// Whether Redis has just failed to respond about one of these windows.
+    pub fn has_failed(&self, windows: &[RedisCounter]) -> bool {
+        let local = self.local.lock();
+        windows.iter().any(|window| {
+            let known = local.counts.peek(&window.key);
+            known.is_some_and(|known| known.has_failed && self.is_recent(&local, window, known))
+        })
+    }
+
+    /// Whether a count is kept up to date by synchronizations.
+    fn is_recent(&self, local: &LocalCounters, window: &RedisCounter, known: &LocalCount) -> bool {
+        local.used.contains_key(&window.key) || known.asked_at.elapsed() < self.period
     }
 
     /// Adds `amount`, which may be negative, to these windows, regardless of limits.
@@ -347,9 +375,7 @@ impl SyncedCounters {
                     unknown.push(window);
                     continue;
                 };
-                let is_recent =
-                    local.used.contains_key(&window.key) || known.asked_at.elapsed() < self.period;
-                if !is_recent || is_strict && known.has_failed {
+                if !self.is_recent(&local, window, known) || is_strict && known.has_failed {
                     outdated.push(window);
                 }
             }

@@ -31,10 +31,12 @@ pub struct Config {
     #[field(len_max(1000))]
     pub policies: Option<Vec<PolicyConfig>>,
     /// Where counters are kept. `cluster` shares them between nodes without Redis.
-    #[field(default = "local", one_of(&["cluster", "redis", "local"]))]
+    /// In a cluster, it is the default.
+    #[field(default = "local", cluster_default("cluster"), one_of(&["cluster", "redis", "local"]))]
     pub strategy: String,
     /// Seconds between syncs with Redis. 0 syncs on every request, and -1 never syncs. The
-    /// `cluster` strategy shares counts unless this is -1.
+    /// `cluster` strategy shares counts unless this is -1. In a cluster, the default is 0.
+    #[field(cluster_default(0))]
     pub sync_rate: Option<f64>,
     /// Plugins with the same namespace share the counters of equal policies. Unset: none.
     #[field(shared_name)]

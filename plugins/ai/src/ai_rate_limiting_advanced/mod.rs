@@ -13,8 +13,9 @@
 //! }'
 //! ```
 //!
-//! Each consumer gets 100,000 tokens an hour on each node. With `strategy: cluster`, all nodes
-//! share the budget. Costs come from the model's `input_cost` and `output_cost`. If the provider
+//! Each consumer gets 100,000 tokens an hour. The nodes of a cluster share the budget, and so do
+//! those on PostgreSQL with `strategy: cluster`.
+//! Costs come from the model's `input_cost` and `output_cost`. If the provider
 //! caches prompts, also set `cache_read_cost` and `cache_write_cost`, or these count in full:
 //!
 //! ```yaml

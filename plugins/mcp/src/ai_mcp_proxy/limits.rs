@@ -1,7 +1,7 @@
 //! Limits for tools and methods, counted by the whole cluster.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use troop_kit::auth::id_text;
 use troop_kit::limits::budget::{Budget, BudgetOptions, ReservedCost};
@@ -9,17 +9,12 @@ use troop_kit::limits::owner::counter_owner;
 use troop_kit::limits::resets::{counted_credential, counted_id};
 use troop_kit::limits::store::CounterStore;
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
-use troop_plugin::{Env, Exchange, Services, now};
+use troop_plugin::{Env, Exchange};
 use troop_runtime::services::printable::{end_of_wait, window_length};
 
 use super::config::{LimitConfig, LimitIdentifier, PLUGIN_NAME};
 use super::rights::Caller;
 use crate::kit::error::{RpcError, RpcResult};
-
-/// How long a request waits for another node to take over a counter whose owner is silent.
-/// Counting on this node meanwhile could exceed the limit.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 pub struct CallLimit {
     pub config: LimitConfig,
@@ -81,35 +76,11 @@ impl CallLimit {
     }
 
     /// `called_tool` is the name for the error, if the limit is for one tool.
-    pub async fn reserve(
-        &self,
-        x: &Exchange,
-        services: &Services,
-        called_tool: &str,
-    ) -> RpcResult<ReservedCost> {
-        let started = now();
-        loop {
-            let reserved = self
-                .budget
-                .reserve(self.client(x), 1, SystemTime::now().into())
-                .await;
-            self.report_use(x, reserved.as_ref().map_or(0, |own| own.balance.remaining));
-            let reserved = reserved.map_err(|balance| self.exceeded(called_tool, balance.reset))?;
-            let shared = services.quota.get().filter(|quota| quota.is_shared());
-            let Some(quota) = shared.filter(|_| reserved.is_local()) else {
-                return Ok(reserved);
-            };
-            drop(reserved);
-
-            // On a follower that has lost its members, only the first calls wait for another one.
-            if started.elapsed().max(quota.undecided_for()) > TAKEOVER_TIMEOUT {
-                let message = "The rate limit can't be checked. Try again in a minute.";
-                return Err(
-                    RpcError::for_model(503, message).with_header("Retry-After", "60".into())
-                );
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
+    pub async fn reserve(&self, x: &Exchange, called_tool: &str) -> RpcResult<ReservedCost> {
+        let now = SystemTime::now().into();
+        let reserved = self.budget.reserve(self.client(x), 1, now).await;
+        self.report_use(x, reserved.as_ref().map_or(0, |own| own.balance.remaining));
+        reserved.map_err(|balance| self.exceeded(called_tool, balance.reset))
     }
 
     fn report_use(&self, x: &Exchange, remaining: u64) {

@@ -135,8 +135,8 @@
 //! general one with the same tool and window; of several groups, the highest applies. Without a
 //! consumer, callers are counted by credential, then by IP address. Rejected calls don't count. A
 //! call that a client sends again with a `requestState`, to give the server the input that it has
-//! asked for, counts again. If the node that owns a counter doesn't respond, a call waits up to 15
-//! seconds for another node to take over, and is then rejected.
+//! asked for, counts again. If the node that owns a counter doesn't respond, each node allows its
+//! [share of what is left](../reference/cluster-limits.md#outages).
 //!
 //! # Pinning
 //! A tool's digest is the SHA-256 of its definition as canonical JSON (RFC 8785).

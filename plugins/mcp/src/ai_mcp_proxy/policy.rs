@@ -411,7 +411,7 @@ impl Admission<'_> {
                 limits::applying(&rules.policy.limits, method, rules.name, Some(self.caller))
             {
                 let tool = self.called_tool.unwrap_or(rules.name);
-                let cost = limit.reserve(self.x, &rules.policy.services, tool).await;
+                let cost = limit.reserve(self.x, tool).await;
                 reserved
                     .push(cost.inspect_err(|_| self.record(rules, "rate_limit", "deny", None))?);
             }

@@ -72,13 +72,15 @@ pub struct Config {
     /// Maximum number of requests for each window.
     pub limit: Vec<f64>,
     /// Seconds between syncs with Redis. 0 syncs on every request, and -1 never syncs. The
-    /// `cluster` strategy shares counts unless this is -1.
+    /// `cluster` strategy shares counts unless this is -1. In a cluster, the default is 0.
+    #[field(cluster_default(0))]
     pub sync_rate: Option<f64>,
     /// Plugins with the same namespace share their counters.
     #[field(derived, shared_name)]
     pub namespace: String,
     /// Where counters are kept. `cluster` shares them between nodes without Redis.
-    #[field(default = "local", one_of(&["cluster", "redis", "local"]))]
+    /// In a cluster, it is the default.
+    #[field(default = "local", cluster_default("cluster"), one_of(&["cluster", "redis", "local"]))]
     pub strategy: String,
     /// Without effect. All plugins share one memory for counters.
     #[field(without_effect, default = "kong_rate_limiting_counters")]

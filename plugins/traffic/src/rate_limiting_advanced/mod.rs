@@ -47,8 +47,8 @@
 //!
 //! With `redis`, a `sync_rate` of 0 asks Redis for each request. With a higher one, nodes count
 //! locally and sync after that many seconds. With -1, all counters are local, whatever the strategy
-//! is. If Redis doesn't respond, the node counts by itself. If the node that owns a counter in the
-//! cluster doesn't respond, the node also counts by itself, and allows its proportion of the limit.
+//! is. In a cluster, the default is `cluster`. If the counters are unavailable, each node allows
+//! its [share of what is left](../reference/cluster-limits.md#outages).
 //!
 //! With a `sync_rate` above 0, a client's first request in a window waits for Redis, for up to
 //! twice its timeout. Its first request after a pause waits for at most 100 ms. Once the node has

@@ -8,7 +8,6 @@ use troop_plugin::testing::{
     consumer, env, exchange, plugin, plugin_with, rejected_config, run, values,
 };
 use troop_plugin::{Reply, Services};
-use troop_runtime::services::quota::Quota;
 
 use super::*;
 
@@ -51,8 +50,7 @@ fn sliding_windows_cover_the_last_seconds() {
     for strategy in ["local", "cluster"] {
         let mut env = env();
         let services = Services::default();
-        let quota: Arc<dyn Quota> = Arc::new(ExactQuota::default());
-        assert!(services.quota.set(quota).is_ok());
+        assert!(services.quota.set(Arc::new(ExactQuota::default())).is_ok());
         env.services = Arc::new(services);
         let config = config(json!({"disable_penalty": true, "strategy": strategy,
             "sync_rate": 0, "namespace": "a"}));

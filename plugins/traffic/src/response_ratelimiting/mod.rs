@@ -40,9 +40,9 @@
 //!
 //! Outside a cluster, `cluster` works as in [rate-limiting](rate-limiting.md).
 //!
-//! If Redis rejects the password or doesn't respond within `redis.timeout`, each node counts by
-//! itself, starting at zero. If the cluster doesn't respond within 500 ms, it also does, and allows
-//! its proportion of the limit. Set `fault_tolerant` to `false` to return 500 instead.
+//! If the counters are unavailable, each node allows its
+//! [share of what a client has left](../reference/cluster-limits.md#outages), and adds that to the
+//! counters afterward. Set `fault_tolerant` to `false` to return 500 instead.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group. Two instances share counters if their
@@ -58,16 +58,15 @@
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use ::redis::Pipeline;
+use futures_util::future::try_join_all;
 use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::Value;
 use troop_http::{Body, Headers};
-use troop_kit::limits::shared::{ClusterLimits, OwnerTimeout};
+use troop_kit::limits::limiter::{LimitWindows, Limiter, LimiterOptions, NO_COST, Taken};
 use troop_kit::limits::store::CounterStore;
-use troop_kit::limits::{self, CounterScope, CountersUnavailable, Identifier};
+use troop_kit::limits::{self, CounterScope, Identifier};
 use troop_kit::transform::headers;
 use troop_model::grouped;
 use troop_plugin::exchange::ResponseSource;
@@ -78,23 +77,14 @@ use troop_plugin::quotas::{CountedConsumer, QuotaUse, QuotaUses};
 use troop_plugin::{
     Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState,
 };
-use troop_runtime::services::counters::{CounterKey, Counters, Moment, Period, Periods};
-use troop_runtime::services::quota::Quota;
-use troop_runtime::services::redis::{self, RedisClient, RedisConfig};
-use troop_runtime::services::redis_counters::{RedisCounter, read};
-
-/// How Kong's keys in Redis start.
-const REDIS_PREFIX: &str = "response-ratelimit";
+use troop_runtime::services::counters::{Moment, Period};
+use troop_runtime::services::redis::{self, RedisConfig};
 
 pub struct ResponseRateLimiting {
     config: Config,
     limits: Vec<NamedLimit>,
     peaks: PeakReporter,
     state: RequestState<InitialCounts>,
-    scope: CounterScope,
-    store: CounterStore,
-    /// Used while Redis fails.
-    local: Arc<Counters>,
 }
 
 /// A named limit and its headers.
@@ -102,6 +92,7 @@ struct NamedLimit {
     name: String,
     upstream: String,
     windows: Vec<NamedLimitWindow>,
+    limiter: Limiter,
 }
 
 struct NamedLimitWindow {
@@ -120,11 +111,11 @@ pub struct Config {
     /// What costs are counted by.
     #[field(default = "consumer", one_of(&["consumer", "credential", "ip"]))]
     limit_by: Option<String>,
-    /// Where counters are kept.
-    #[field(default = "local", one_of(&["local", "cluster", "redis"]))]
+    /// Where counters are kept. In a cluster, the default is `cluster`.
+    #[field(default = "local", cluster_default("cluster"), one_of(&["local", "cluster", "redis"]))]
     policy: Option<String>,
-    /// What happens when counters are unavailable. If true, each node counts by itself. If false,
-    /// requests get 500.
+    /// What happens when counters are unavailable. If true, each node allows its share of what is
+    /// left. If false, requests get 500.
     #[field(default = true)]
     fault_tolerant: bool,
     redis: RedisConfig,
@@ -197,32 +188,42 @@ impl Plugin for ResponseRateLimiting {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
-        let limits = config
-            .limits
-            .iter()
-            .map(|(name, limits)| NamedLimit::new(name, limits))
-            .collect();
         let (policy, servers) = (config.policy.as_deref(), || config.redis.servers());
         let store = CounterStore::new(policy, servers, None, &env.services)?;
+        let scope = CounterScope::of(Self::NAME, env);
+
+        let limits = config.limits.iter().map(|(name, limits)| {
+            let limiter = Limiter::new(LimiterOptions {
+                windows: LimitWindows::Calendar(limits.by_period()),
+                scope: scope.clone(),
+                name: Some(name.clone()),
+                store: store.clone(),
+                redis_prefix: "response-ratelimit",
+                is_fault_tolerant: config.fault_tolerant,
+                has_estimates: true,
+            });
+            NamedLimit::new(name, limits, limiter)
+        });
         Ok(Self {
-            limits,
+            limits: limits.collect(),
             config,
             peaks: PeakReporter::new(env),
             state: RequestState::new(env.id),
-            scope: CounterScope::of("response-ratelimiting", env),
-            store,
-            local: Arc::clone(&env.services.counters),
         })
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        let now = Moment::from(x.timing.started_at);
-        let usage = match self.usage(&self.identifier(x), now).await {
-            Ok(usage) => usage,
-            Err(_) if self.config.fault_tolerant => {
-                self.local(&self.local, &self.identifier(x), now, 1)
-            }
-            Err(_) => return Err(Reply::unexpected("the counters are unavailable")),
+        let (now, client) = (Moment::from(x.timing.started_at), self.identifier(x));
+        let limits = self.limits.iter();
+        let checks = limits.map(|limit| limit.limiter.take(&client, NO_COST, now));
+        let Ok(counted) = try_join_all(checks).await else {
+            return Err(Reply::unexpected("the counters are unavailable"));
+        };
+
+        let usage = InitialCounts {
+            counted,
+            client: client.into(),
+            now,
         };
         for (limit, counted) in self.limits.iter().zip(&usage.counted) {
             let remaining = limit
@@ -286,26 +287,45 @@ impl Plugin for ResponseRateLimiting {
             let is_needed = |limit: &NamedLimit| limit.cost(&costs).is_some_and(|cost| cost > 0);
             self.set_retry_after(&mut x.response.headers, &usage, is_needed);
         } else {
-            self.count(&costs, &usage);
+            for limit in &self.limits {
+                if let Some(cost) = limit.cost(&costs) {
+                    (limit.limiter).adjust(&usage.client.identifier(), cost, usage.now);
+                }
+            }
         }
     }
 }
 
 /// The counts of each limit when the request arrived.
 struct InitialCounts {
-    counted: Vec<Periods<i64>>,
-    client_counters: ClientCounters,
+    counted: Vec<Taken>,
+    client: CountedClient,
     now: Moment,
 }
 
-/// The counters of a client.
-enum ClientCounters {
-    /// With the key of each limit, and the factor for costs.
-    Local(Arc<Counters>, Vec<CounterKey>, i64),
-    /// With the keys of each limit's windows.
-    Cluster(Arc<dyn Quota>, Vec<Vec<CounterKey>>),
-    /// With the prefix of the keys.
-    Redis(Arc<dyn RedisClient>, String),
+/// An identifier that lasts until the response.
+enum CountedClient {
+    Text(String),
+    Other(Identifier<'static>),
+}
+
+impl From<Identifier<'_>> for CountedClient {
+    fn from(identifier: Identifier<'_>) -> Self {
+        match identifier {
+            Identifier::Text(text) => Self::Text(text.to_owned()),
+            Identifier::Id(id) => Self::Other(Identifier::Id(id)),
+            Identifier::Address(address) => Self::Other(Identifier::Address(address)),
+        }
+    }
+}
+
+impl CountedClient {
+    fn identifier(&self) -> Identifier<'_> {
+        match self {
+            Self::Text(text) => Identifier::Text(text),
+            Self::Other(identifier) => *identifier,
+        }
+    }
 }
 
 /// Replaces the response by an empty 429.
@@ -348,12 +368,12 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
 
         let mut quotas = Vec::new();
         for limit in &plugin.limits {
+            let counts = limit.limiter.read(&identifier, now).await;
             for window in &limit.windows {
-                let used = plugin.used(&identifier, &limit.name, window, now).await;
                 quotas.push(QuotaUse {
                     window: window.period.seconds(),
                     limit: window.limit,
-                    used: used.map(|used| used as f64),
+                    used: counts.map(|counts| counts[window.period as usize].used as f64),
                     reset: now.reset(window.period),
                 });
             }
@@ -398,201 +418,6 @@ impl ResponseRateLimiting {
         headers.set("Retry-After", seconds.to_string());
     }
 
-    /// The count in a window of the limit with this name. `None` if its counter is unavailable.
-    async fn used(
-        &self,
-        identifier: &Identifier<'_>,
-        name: &str,
-        window: &NamedLimitWindow,
-        now: Moment,
-    ) -> Option<i64> {
-        let (period, key) = (window.period, self.scope.key(identifier, name));
-        match &self.store {
-            CounterStore::Local(counters) => Some(counters.read(key, now)[period as usize]),
-            CounterStore::Cluster(services) => {
-                let Some(quota) = services.quota.get() else {
-                    return Some(services.counters.read(key, now)[period as usize]);
-                };
-                let limits = ClusterLimits {
-                    scope: &self.scope,
-                    identifier,
-                    name,
-                };
-                limits.used(&**quota, (period, window.limit), now).await
-            }
-            CounterStore::Redis { redis, .. } => {
-                let prefix = self.scope.redis_key(REDIS_PREFIX, identifier);
-                let counters = RedisCounter::all(&prefix, Some(name), [period].into_iter(), now);
-                read(&**redis, counters.iter()).await.ok()?.pop()
-            }
-        }
-    }
-
-    async fn usage(
-        &self,
-        identifier: &Identifier<'_>,
-        now: Moment,
-    ) -> Result<InitialCounts, CountersUnavailable> {
-        match &self.store {
-            CounterStore::Local(counters) => Ok(self.local(counters, identifier, now, 1)),
-            CounterStore::Cluster(services) => match services.quota.get() {
-                Some(quota) => {
-                    self.shared(quota, &services.counters, identifier, now)
-                        .await
-                }
-                None => Ok(self.local(&services.counters, identifier, now, 1)),
-            },
-            CounterStore::Redis { redis, .. } => {
-                let key_prefix = self.scope.redis_key(REDIS_PREFIX, identifier);
-                let mut windows: Vec<Vec<RedisCounter>> = Vec::with_capacity(self.limits.len());
-                for limit in &self.limits {
-                    let periods = limit.windows.iter().map(|window| window.period);
-                    windows.push(RedisCounter::all(
-                        &key_prefix,
-                        Some(&limit.name),
-                        periods,
-                        now,
-                    ));
-                }
-                let mut count = read(&**redis, windows.iter().flatten())
-                    .await
-                    .map_err(|_| CountersUnavailable)?
-                    .into_iter();
-                let mut counted = vec![[0; 6]; windows.len()];
-                for (counted, windows) in counted.iter_mut().zip(&windows) {
-                    for (window, count) in windows.iter().zip(&mut count) {
-                        counted[window.period as usize] = count;
-                    }
-                }
-                Ok(InitialCounts {
-                    counted,
-                    client_counters: ClientCounters::Redis(redis.clone(), key_prefix),
-                    now,
-                })
-            }
-        }
-    }
-
-    fn local(
-        &self,
-        counters: &Arc<Counters>,
-        identifier: &Identifier<'_>,
-        now: Moment,
-        times: i64,
-    ) -> InitialCounts {
-        let keys: Vec<CounterKey> = self
-            .limits
-            .iter()
-            .map(|limit| self.scope.key(identifier, &limit.name))
-            .collect();
-        let counted = keys.iter().map(|key| counters.read(*key, now)).collect();
-        InitialCounts {
-            counted,
-            client_counters: ClientCounters::Local(counters.clone(), keys, times),
-            now,
-        }
-    }
-
-    /// The counts shared by all nodes. If this node only counts locally, costs are multiplied by
-    /// the number of nodes.
-    async fn shared(
-        &self,
-        quota: &Arc<dyn Quota>,
-        local_counters: &Arc<Counters>,
-        identifier: &Identifier<'_>,
-        now: Moment,
-    ) -> Result<InitialCounts, CountersUnavailable> {
-        let mut counts = self.read_shared(quota, identifier, now).await;
-        if counts.is_err() {
-            if !self.config.fault_tolerant {
-                return Err(CountersUnavailable);
-            }
-            quota.note_local_count();
-            if let Some(share) = quota.fallback() {
-                counts = self.read_shared(&share, identifier, now).await;
-            }
-        }
-
-        Ok(counts.ok().flatten().unwrap_or_else(|| {
-            let nodes = i64::try_from(quota.nodes()).unwrap_or(1);
-            self.local(local_counters, identifier, now, nodes)
-        }))
-    }
-
-    /// Returns `None` if there are too many windows to share another one.
-    async fn read_shared(
-        &self,
-        quota: &Arc<dyn Quota>,
-        identifier: &Identifier<'_>,
-        now: Moment,
-    ) -> Result<Option<InitialCounts>, OwnerTimeout> {
-        let (mut all, mut windows, mut end) = (Vec::new(), Vec::new(), None);
-        for limit in &self.limits {
-            let cluster_limits = ClusterLimits {
-                scope: &self.scope,
-                identifier,
-                name: &limit.name,
-            };
-            let key = self.scope.key(identifier, &limit.name);
-            let (mut counted, mut of_limit) = ([0; 6], Vec::new());
-            for NamedLimitWindow { period, limit, .. } in &limit.windows {
-                let known = cluster_limits.counted(&**quota, (*period, *limit), now, &mut end);
-                let Some(known) = known.await? else {
-                    return Ok(None);
-                };
-                counted[*period as usize] = known;
-                of_limit.push(key.within(*period, now.start(*period)));
-            }
-            all.push(counted);
-            windows.push(of_limit);
-        }
-        Ok(Some(InitialCounts {
-            counted: all,
-            client_counters: ClientCounters::Cluster(quota.clone(), windows),
-            now,
-        }))
-    }
-
-    /// Counts costs in the windows of all periods. For shared limits, only in those that have a
-    /// limit.
-    fn count(&self, costs: &BTreeMap<&str, i64>, usage: &InitialCounts) {
-        match &usage.client_counters {
-            ClientCounters::Local(counters, keys, times) => {
-                for (limit, key) in self.limits.iter().zip(keys) {
-                    if let Some(cost) = limit.cost(costs) {
-                        counters.add(*key, cost.saturating_mul(*times), usage.now);
-                    }
-                }
-            }
-            ClientCounters::Cluster(quota, windows) => {
-                for (limit, windows) in self.limits.iter().zip(windows) {
-                    if let Some(cost) = limit.cost(costs) {
-                        windows.iter().for_each(|key| quota.charge(*key, cost));
-                    }
-                }
-            }
-            ClientCounters::Redis(redis_client, key_prefix) => {
-                let mut commands = Pipeline::new();
-                for limit in &self.limits {
-                    let Some(cost) = limit.cost(costs) else {
-                        continue;
-                    };
-                    for window in RedisCounter::all(
-                        key_prefix,
-                        Some(&limit.name),
-                        Period::ALL.into_iter(),
-                        usage.now,
-                    ) {
-                        commands.add_command(window.increment_command(cost));
-                    }
-                }
-                if !commands.is_empty() {
-                    redis_client.enqueue(commands);
-                }
-            }
-        }
-    }
-
     fn identifier<'a>(&self, x: &'a Exchange) -> Identifier<'a> {
         match self.config.limit_by.as_deref() {
             Some("credential") => {
@@ -604,16 +429,22 @@ impl ResponseRateLimiting {
     }
 }
 
+impl WindowLimits {
+    fn by_period(&self) -> [Option<f64>; 6] {
+        [
+            self.second,
+            self.minute,
+            self.hour,
+            self.day,
+            self.month,
+            self.year,
+        ]
+    }
+}
+
 impl NamedLimit {
-    fn new(name: &str, limits: &WindowLimits) -> Self {
-        let all = [
-            limits.second,
-            limits.minute,
-            limits.hour,
-            limits.day,
-            limits.month,
-            limits.year,
-        ];
+    fn new(name: &str, limits: &WindowLimits, limiter: Limiter) -> Self {
+        let all = limits.by_period();
         let mut windows = Vec::new();
         for period in Period::ALL {
             if let Some(limit) = all[period as usize] {
@@ -630,6 +461,7 @@ impl NamedLimit {
             name: name.to_owned(),
             upstream: format!("X-RateLimit-Remaining-{name}"),
             windows,
+            limiter,
         }
     }
 
@@ -642,7 +474,7 @@ impl NamedLimit {
 }
 
 impl NamedLimitWindow {
-    fn remaining(&self, counted: &Periods<i64>) -> f64 {
-        self.limit - counted[self.period as usize] as f64
+    fn remaining(&self, counted: &Taken) -> f64 {
+        self.limit - counted.counts[self.period as usize].unavailable() as f64
     }
 }

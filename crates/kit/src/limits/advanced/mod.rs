@@ -1,9 +1,9 @@
 //! Limits whose windows can have any length and can slide, as in `rate-limiting-advanced`. What
 //! these plugins share: how requests are counted, headers, rejections and validation.
 
-pub(super) mod counting;
 #[cfg(test)]
 mod tests;
+pub(super) mod usage;
 
 use std::time::SystemTime;
 
@@ -23,7 +23,7 @@ use crate::limits::reasons;
 use crate::limits::store::CounterStore;
 use crate::limits::window::RateWindow;
 use crate::redis_options::RedisOptions;
-use counting::{CountingOptions, LimitCounters};
+use usage::{CountingOptions, LimitCounters};
 
 pub use super::status;
 
@@ -145,6 +145,7 @@ impl AdvancedLimits {
             store: CounterStore::of_strategy(config.strategy, config.sync_rate, config.redis, env)?,
             is_sliding,
             has_penalty: is_sliding && !config.disable_penalty,
+            has_estimates: false,
         };
         Ok(Self {
             counters: LimitCounters::new(limits, options, &env.services),
@@ -157,28 +158,24 @@ impl AdvancedLimits {
     /// Counts a request of this client, unless it exceeds a limit. It counts as `cost` requests, at
     /// least one. Returns what is left of each limit.
     pub async fn take(&self, client: &str, cost: i64, now: Moment) -> Vec<LimitUsage> {
-        self.counters.take(client, cost, now, true).await.0
+        self.counters.take(client, cost, now, true).await
     }
 
     /// Like [`AdvancedLimits::take`], for a request that will try again. It never gets a penalty.
     pub async fn try_take(&self, client: &str, cost: i64, now: Moment) -> Vec<LimitUsage> {
-        self.counters.take(client, cost, now, false).await.0
+        self.counters.take(client, cost, now, false).await
     }
 
     /// What a client has used of each limit. This counts nothing.
     #[doc(hidden)]
     pub async fn quotas(&self, client: &str, now: Moment) -> Vec<QuotaUse> {
-        let mut quotas = Vec::new();
-        for &limit in self.counters.limits() {
+        let (used, mut quotas) = (self.counters.used(client, now).await, Vec::new());
+        for (at, limit) in self.counters.limits().iter().enumerate() {
             let end = RateWindow::at(now, limit.length).end();
             quotas.push(QuotaUse {
                 window: limit.length.div_ceil(1000),
                 limit: limit.limit,
-                used: self
-                    .counters
-                    .used_of(limit, client, now)
-                    .await
-                    .map(f64::ceil),
+                used: used.as_ref().map(|used| used[at].ceil()),
                 reset: (end.0 - now.0).div_ceil(1000),
             });
         }

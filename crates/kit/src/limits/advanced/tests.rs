@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use schema::{RecordType, json};
 use troop_plugin::Services;
 use troop_plugin::testing::{env, run};
-use troop_runtime::services::quota::Quota;
+use troop_ratelimit::SharedCounters;
 
 use super::*;
 use crate::limits::testing::ExactQuota;
@@ -17,7 +17,7 @@ fn limits(strategy: &str, disable_penalty: bool) -> AdvancedLimits {
 /// Limits of 10 and 15 in these windows.
 fn with_windows(window_size: &[f64], strategy: &str, disable_penalty: bool) -> AdvancedLimits {
     let services = Services::default();
-    let quota: Arc<dyn Quota> = Arc::new(ExactQuota::default());
+    let quota: Arc<dyn SharedCounters> = Arc::new(ExactQuota::default());
     assert!(services.quota.set(quota).is_ok());
     let mut env = env();
     env.services = Arc::new(services);
@@ -123,20 +123,4 @@ fn attempts_before_the_last_one_have_no_penalty() {
         assert!(is_exceeded(&usages), "{strategy}");
         assert_eq!(take(&limits, 6, 0), Some([0.0, 5.0]), "{strategy}");
     }
-}
-
-#[test]
-fn a_request_that_is_canceled_while_it_waits_costs_nothing() {
-    let limits = limits("cluster", true);
-    let mut canceled = Box::pin(limits.take("c", 4, Moment(1_709_294_400_000)));
-
-    // It counts the previous minute, spends in this minute, and waits for the previous hour.
-    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    for _ in 0..3 {
-        assert!(canceled.as_mut().poll(&mut context).is_pending());
-    }
-    assert_eq!(take(&limits, 10, 0), None);
-
-    drop(canceled);
-    assert_eq!(take(&limits, 10, 0), Some([0.0, 5.0]));
 }

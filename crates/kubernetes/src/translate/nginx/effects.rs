@@ -502,6 +502,9 @@ pub fn request_rate(nginx: NginxAnnotations, effects: &mut NginxEffects) -> Plug
         "window_size": windows,
         "identifier": "ip",
         "namespace": counter_name(nginx),
+        // Like nginx, each pod counts by itself, also in a cluster.
+        "strategy": "local",
+        "sync_rate": null,
         "disable_penalty": true,
         "hide_client_headers": true,
         "error_code": 503,

@@ -28,7 +28,7 @@ impl NodeQuery for CounterOverflowQuery {
         let seconds_since = |moment: Moment| row::now().saturating_sub(moment.0) / 1000;
         let local = context.services.counters.last_overflow();
         let quota = context.services.quota.get();
-        let cluster = quota.and_then(|quota| quota.last_overflow());
+        let cluster = quota.and_then(|quota| quota.last_overflow()).map(Moment);
 
         CounterOverflows {
             local: local.map(seconds_since),

@@ -196,7 +196,7 @@ impl NodeQuery for ReportQuery {
     fn respond(self, context: &AdminContext) -> NodeReport {
         NodeReport {
             store_problem: store_problem(context),
-            counts_problem: (context.services.quota.get()).and_then(|it| it.exchange_problem()),
+            counts_problem: (context.services.quota.get()).and_then(|it| it.problem()),
             is_outdated: is_outdated(context),
             is_closed: context
                 .peers

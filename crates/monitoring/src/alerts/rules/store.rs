@@ -36,7 +36,7 @@ fn counts_alert(node: &NodeLabel, reason: &str, round: &AlertRound) -> Alert {
     alert.severity = AlertSeverity::Failing;
     alert.message = format!("{} can't exchange the counts of rate limits", node.name);
     alert.detail = Some(format!(
-        "{reason}; the node counts alone, so clients can exceed limits with the policy cluster"
+        "{reason}; with the policy cluster, the node only allows its share of each limit"
     ));
     alert
 }

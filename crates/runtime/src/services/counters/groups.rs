@@ -1,15 +1,14 @@
-//! Keys for the windows that followers ask this node to count.
+//! The [groups](super::CounterKey::group) of the limits that followers may ask this node to count.
 //!
-//! Each process computes different keys, so a follower sends the name of a window and the
-//! [group](CounterKey::group) of its limit. A full table drops counters of its largest group. If a
-//! follower could invent groups, a real limit would always be the largest one.
+//! A full table drops counters of its largest group. If a follower could invent groups, a real
+//! limit would always be the largest one.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use super::{CounterKey, Salt, transfer};
+use super::Salt;
 use crate::services::Services;
 
 /// Maximum number of groups that are remembered. Further limits share [`UNKNOWN_GROUP`].
@@ -35,14 +34,13 @@ impl CounterGroups {
         }
     }
 
-    /// This node's key for something that has the same name on all nodes.
-    pub fn key(&self, claimed_group: u32, name: u128) -> CounterKey {
-        let group = match self.0.read().contains(&claimed_group) {
-            true => claimed_group,
-            false => UNKNOWN_GROUP,
-        };
-        let seed = transfer::seed();
-        Salt { seed, group }.key(&[&name.to_le_bytes()])
+    /// The group in which to count a window that claims to be in this one.
+    pub fn real_group(&self, claimed: u32) -> u32 {
+        if self.0.read().contains(&claimed) {
+            claimed
+        } else {
+            UNKNOWN_GROUP
+        }
     }
 }
 
@@ -56,8 +54,7 @@ mod tests {
         groups.add(salt);
         let real = salt.key(&[b"anna"]).group();
 
-        assert_eq!(groups.key(real, 7).group(), real);
-        assert_eq!(groups.key(real ^ 1, 7), groups.key(real ^ 2, 7));
-        assert_ne!(groups.key(real, 7), groups.key(real, 8));
+        assert_eq!(groups.real_group(real), real);
+        assert_eq!(groups.real_group(real ^ 1), groups.real_group(real ^ 2));
     }
 }
