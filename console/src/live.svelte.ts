@@ -291,6 +291,9 @@ const MAX_SILENCE = 20_000;
 /** Lists are loaded again at most this often, in milliseconds. */
 const PAUSE = 3_000;
 
+/** The event that the gateway sends in place of those that a client has missed. */
+const MISSED = "event: missed";
+
 /** What the window that has the stream tells the others. */
 interface RelayedEvents {
   /** When it connected. */
@@ -335,7 +338,7 @@ export function followEvents(): () => void {
       connected?.abort();
       // events may have been missed
       reloadSoon();
-      void connect();
+      void connect(performance.now());
     }, pause);
   }
 
@@ -344,7 +347,12 @@ export function followEvents(): () => void {
     if (/^event: ?(alert|change|health|missed)/m.test(text)) reloadSoon();
   }
 
-  async function follow(signal: AbortSignal): Promise<number> {
+  function share(events: string[]) {
+    events.forEach(receive);
+    windows.postMessage({ since, events });
+  }
+
+  async function follow(signal: AbortSignal, loadedAt: number): Promise<number> {
     if (!connection.includesAllRows) return LATER;
     // the fraction decides between windows that connect at the same time
     since = Date.now() + Math.random();
@@ -355,6 +363,11 @@ export function followEvents(): () => void {
     if (!response.ok && connection.lostAt) return SHORT_PAUSE;
     if (!isFromGateway(response)) return BLOCKED_PAUSE;
     if (!response.ok || !response.body) return LATER;
+
+    // The page loads its data while the stream connects, so a change in between is in neither.
+    const lastEventAge = Number(response.headers.get("X-Troop-Last-Event-Age"));
+    if (lastEventAge <= performance.now() - loadedAt) share([MISSED]);
+
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (;;) {
@@ -363,16 +376,16 @@ export function followEvents(): () => void {
       reconnectIn(MAX_SILENCE);
       const events = (rest + value).split("\n\n");
       rest = events.pop() ?? "";
-      events.forEach(receive);
-      windows.postMessage({ since, events });
+      share(events);
     }
   }
 
-  async function connect() {
+  /** The page's data is no older than `loadedAt`, which is a time of `performance.now()`. */
+  async function connect(loadedAt: number) {
     const own = new AbortController();
     connected = own;
     reconnectIn(MAX_SILENCE);
-    const pause = await follow(own.signal).catch(() => SHORT_PAUSE);
+    const pause = await follow(own.signal, loadedAt).catch(() => SHORT_PAUSE);
     if (own.signal.aborted) return;
     // says at once that the gateway doesn't respond any more
     if (pause === SHORT_PAUSE) void loadHealth().catch(() => {});
@@ -388,9 +401,10 @@ export function followEvents(): () => void {
     reload = 0;
   }
 
-  function watch() {
+  /** Pages load their data at the start, and again with each event that makes them visible. */
+  function watch(event?: Event) {
     stop();
-    if (document.visibilityState === "visible") void connect();
+    if (document.visibilityState === "visible") void connect(event?.timeStamp ?? 0);
   }
 
   watch();

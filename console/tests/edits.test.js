@@ -341,7 +341,7 @@ test("a late response doesn't stay in place of a newer one", async () => {
   await node.add("/key-sets", { name: "late", tags: ["older"] });
   const page = await open(browser, node, "/key-sets/late");
   await page.getByText("older", { exact: true }).waitFor();
-  const respond = await held(page, /details=1/, () =>
+  const respond = await held(page, /\/key-sets\/[^/]+\?details=1/, () =>
     page.evaluate(() => dispatchEvent(new Event("visibilitychange"))),
   );
   await node.send("PATCH", "/key-sets/late", { tags: ["newer"] });

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before } from "node:test";
-import { close, launch, open, settle, start, test } from "./support.js";
+import { close, launch, open, settle, start, test, until } from "./support.js";
 
 const BAD_GATEWAY = { status: 502, contentType: "text/html", body: "Bad Gateway" };
 let browser;
@@ -49,6 +49,40 @@ test("lists follow changes if a proxy buffers the events", async () => {
   await page.getByText("unannounced").first().waitFor({ timeout: 40_000 });
   await close(page);
 });
+
+/** Waits for the event of the last change, which comes up to half a second later. */
+async function untilAnnounced() {
+  const [change] = (await node.get("/changes?size=1")).data;
+  await until("the change has its event", async () => {
+    const [event] = (await node.get("/events?type=change&size=1")).data;
+    return event?.change.id === change.id;
+  });
+}
+
+for (const [moment, load] of [
+  ["is opened", (page) => page.reload()],
+  ["becomes visible", (page) => page.evaluate(() => dispatchEvent(new Event("visibilitychange")))],
+]) {
+  test(`a page that ${moment} shows a change from before its events are connected`, async () => {
+    const name = moment.replace(" ", "-");
+    await node.add("/key-sets", { name, tags: ["older"] });
+    await untilAnnounced();
+    const page = await open(browser, node, `/key-sets/${name}`);
+    await page.getByText("older", { exact: true }).waitFor();
+    await settle(page);
+
+    const { promise: isChanged, resolve: connectEvents } = Promise.withResolvers();
+    await page.route("**/api/events", (route) => isChanged.then(() => route.continue()));
+    await Promise.all([page.waitForResponse(/\/key-sets\/[^/]+\?details=1/), load(page)]);
+    await settle(page);
+    await node.send("PATCH", `/key-sets/${name}`, { tags: ["newer"] });
+    await untilAnnounced();
+    connectEvents();
+
+    await page.getByText("newer", { exact: true }).waitFor();
+    await close(page);
+  });
+}
 
 test("forms and charts that failed to load are retried", async () => {
   await fetch(`${node.proxy}/checkout`);

@@ -5,9 +5,8 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer, request as forward } from "node:http";
 import { after, before, beforeEach } from "node:test";
-import { setTimeout as pause } from "node:timers/promises";
 import { CLIENT, identityProvider } from "./provider.js";
-import { close, freePort, launch, open, problems, start, test } from "./support.js";
+import { close, freePort, launch, open, problems, start, test, until } from "./support.js";
 
 const OWN_TOKEN = "the-token-for-emergencies";
 
@@ -16,14 +15,6 @@ let provider;
 let nodes;
 /** The load balancer, with the members of a node that `open` needs. */
 let balancer;
-
-async function until(what, condition) {
-  const deadline = Date.now() + 60_000;
-  while (!(await condition())) {
-    assert.ok(Date.now() < deadline, what);
-    await pause(100);
-  }
-}
 
 function asAdmin(node, method, path, body) {
   const headers = { "Kong-Admin-Token": OWN_TOKEN, "Content-Type": "application/json" };

@@ -12,6 +12,7 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { json } from "node:stream/consumers";
 import { test as unlimited } from "node:test";
+import { setTimeout as pause } from "node:timers/promises";
 import { chromium } from "playwright-core";
 
 export const program =
@@ -212,6 +213,15 @@ export async function settle(page) {
   for (let quiet = 0; quiet < 5; quiet++) {
     await page.waitForTimeout(60);
     if (page.running.size) quiet = -1;
+  }
+}
+
+/** Waits for a condition outside of the page. `what` describes it if that fails. */
+export async function until(what, condition) {
+  const deadline = Date.now() + 60_000;
+  while (!(await condition())) {
+    assert.ok(Date.now() < deadline, what);
+    await pause(100);
   }
 }
 

@@ -96,6 +96,12 @@ impl EventLog {
         self.events.lock().iter().rev().cloned().collect()
     }
 
+    /// The milliseconds since the last event, or since the node's start if there was none.
+    pub fn last_event_age(&self) -> u64 {
+        let last = self.events.lock().back().map(|last| last.id);
+        row::now().saturating_sub(last.unwrap_or(self.started))
+    }
+
     /// Follows the events after this one; `None` for only new ones. Fails if there are too many
     /// followers.
     pub fn follow(&self, user: Option<Uuid>, after: Option<u64>) -> Option<Follower> {
@@ -164,6 +170,19 @@ mod tests {
             let follower = log.follow(None, Some(after)).expect("a place");
             assert_eq!(follower.has_gap, has_gap);
         }
+    }
+
+    #[test]
+    fn the_age_of_the_last_event_counts_from_the_start_until_there_is_one() {
+        let log = EventLog {
+            started: 0,
+            ..EventLog::default()
+        };
+        let before = row::now();
+        assert!(log.last_event_age() >= before);
+
+        log.add(0, EventKind::Change(None));
+        assert!(log.last_event_age() <= row::now() - before);
     }
 
     #[test]

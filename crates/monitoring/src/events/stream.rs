@@ -31,6 +31,9 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 const MISSED: &str = "event: missed\ndata: {}\n\n";
 /// When a rejected client should try again, in seconds.
 const RETRY_AFTER: &str = "60";
+/// The header that says how many milliseconds before the stream's start the last event happened.
+/// With it, a client needs no common clock to know whether data that it has just read is outdated.
+const LAST_EVENT_AGE: &str = "X-Troop-Last-Event-Age";
 
 const PARAMETERS: &[Parameter] = &[
     Parameter::string("type", "change, health, node, alert or missed"),
@@ -69,7 +72,8 @@ async fn events(call: AdminRequest) -> AdminResult {
         return list(&call);
     };
     let user = call.user.as_ref().map(|user| user.id);
-    let follower = EventLog::of(&call.context.services).follow(user, subscription.after);
+    let log = EventLog::of(&call.context.services);
+    let follower = log.follow(user, subscription.after);
     let follower = follower.ok_or_else(|| {
         let message = "too many clients follow the events; use GET /events without `Accept: \
             text/event-stream` instead";
@@ -83,7 +87,10 @@ async fn events(call: AdminRequest) -> AdminResult {
         follower,
         heartbeat: interval(HEARTBEAT),
     };
-    Ok(AdminResponse::events(stream.chunks()))
+
+    // The age is read after the subscription, so each event is in one of the two.
+    let age = log.last_event_age().to_string();
+    Ok(AdminResponse::events(stream.chunks()).header(LAST_EVENT_AGE, age))
 }
 
 /// The last events, newest first.
