@@ -1,6 +1,6 @@
 use std::process::ExitCode;
 
-use troop_node::allocator::Allocator;
+use troop_node::allocator::{Allocator, shorten_purge_delay};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -10,5 +10,7 @@ fn main() -> ExitCode {
     // error only means higher memory use.
     #[cfg(target_os = "linux")]
     let _ = nix::sys::prctl::set_thp_disable(true);
+    shorten_purge_delay();
+
     troop::cli::run()
 }

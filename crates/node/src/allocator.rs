@@ -3,7 +3,7 @@
 #![allow(unsafe_code, reason = "the crate mimalloc lacks these functions")]
 
 use std::alloc::{GlobalAlloc, Layout};
-use std::ffi::c_void;
+use std::ffi::{c_int, c_long, c_void};
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
@@ -12,6 +12,10 @@ use tokio::runtime::{Builder, Runtime};
 /// As with C's `malloc`, a block has this alignment unless it is smaller than that.
 const NATURAL_ALIGNMENT: usize = 16;
 const RETURN_EVERY: Duration = Duration::from_secs(5);
+/// How long free pages are kept for reuse while memory is in demand.
+const PURGE_DELAY: Duration = Duration::from_millis(100);
+/// The number of `mi_option_purge_delay` in mimalloc.h.
+const PURGE_DELAY_OPTION: c_int = 15;
 /// The most frequent periodic work, twice a second, keeps only one thread running with this.
 const IDLE_THREAD_TIMEOUT: Duration = Duration::from_millis(750);
 
@@ -19,6 +23,7 @@ const IDLE_THREAD_TIMEOUT: Duration = Duration::from_millis(750);
 unsafe extern "C" {
     safe fn mi_malloc(size: usize) -> *mut c_void;
     safe fn mi_collect(force: bool);
+    safe fn mi_option_set_default(option: c_int, value: c_long);
 }
 
 /// [`MiMalloc`], but it only asks for an alignment that blocks don't have anyway. Asking is slower,
@@ -54,6 +59,13 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+/// Makes mimalloc keep free pages for [`PURGE_DELAY`] instead of a second. Bodies that grow leave
+/// their smaller buffers behind, which no budget counts, and a burst of them leaves dozens of
+/// megabytes within a second. Call this before other threads start, as they read the option.
+pub fn shorten_purge_delay() {
+    mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY.as_millis() as c_long);
+}
+
 /// Keeps returning free pages to the system. By itself, mimalloc only does so while memory is
 /// allocated and freed, which plain requests don't do. Pages that another thread owns are only
 /// returned if this runs there too, and the same goes for the garbage of its Lua code.
@@ -62,6 +74,18 @@ pub(super) async fn return_free_memory() {
         troop_lua::collect_garbage().await;
         mi_collect(true);
         tokio::time::sleep(RETURN_EVERY).await;
+    }
+}
+
+/// Returns the pages that any thread has freed, much sooner than [`return_free_memory`].
+///
+/// This is for a process that an upgrade has replaced. Its clients move to the new process, which
+/// then needs as much memory as they have just freed here. This process hardly allocates any more,
+/// so mimalloc would keep that memory, and the node would hold it twice.
+pub(super) async fn return_free_memory_promptly() {
+    loop {
+        mi_collect(true);
+        tokio::time::sleep(PURGE_DELAY).await;
     }
 }
 
@@ -86,6 +110,17 @@ pub(super) async fn return_free_memory_of_pool() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    // SAFETY: this is the signature in mimalloc.h, and the function checks its argument.
+    unsafe extern "C" {
+        safe fn mi_option_get(option: c_int) -> c_long;
+    }
+
+    /// No other option has this default, so the test fails if an update of mimalloc renumbers them.
+    #[test]
+    fn the_option_for_the_purge_delay_has_its_known_default() {
+        assert_eq!(mi_option_get(PURGE_DELAY_OPTION), 1000);
+    }
 
     #[test]
     fn blocks_are_aligned() {

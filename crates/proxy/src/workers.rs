@@ -244,8 +244,16 @@ impl WorkerCore {
                 let _ = listeners.await;
             }
         };
+        // Streams can keep this worker running for days.
+        let free_spare_buffers = async {
+            loop {
+                sweep.tick().await;
+                crate::buffers::free_spare();
+            }
+        };
         tokio::select! {
             () = all_closed => (),
+            () = free_spare_buffers => (),
             () = self.worker.handler.announce_stop(stages.clone()) => (),
         }
         if let Some(following) = self.following {

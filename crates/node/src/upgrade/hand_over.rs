@@ -25,6 +25,7 @@ use super::first_process::{FirstProcess, NodeProcess};
 use super::messages::{DataReleased, OfferedListener, UpgradeOffer, store_settings};
 use super::successor::Successor;
 use super::{DEFAULT_TIMEOUT, OWN_PROGRAM, UpgradeError, UpgradeOptions, UpgradeRequest};
+use crate::allocator::return_free_memory_promptly;
 use crate::declared::DeclaredInEffect;
 use crate::serve::{
     API_SHUTDOWN_TIMEOUT, NextPhase, ProcessEnd, RunningApis, minor, next_stop, save_state,
@@ -298,6 +299,7 @@ impl Node {
         drop((self.admin, self.orders, self.upgrades));
         drop((self.admin_sockets, self.status_sockets));
         Handover::of(&self.services).retire();
+        actix_rt::spawn(return_free_memory_promptly());
 
         let control = apis.control.map(|(socket_file, server)| {
             // The file is recognized by its inode. Once the server has closed it, the socket of a

@@ -196,7 +196,12 @@ impl ProxyEngine {
         self.sampler.tick();
         self.admission.sweep();
         self.config_refs.clear();
-        self.cached_snapshot.take();
+
+        // After a busy time, each spare exchange keeps several of the allocator's pages in use.
+        let was_idle = self.cached_snapshot.take().is_none();
+        if was_idle {
+            self.spare.take();
+        }
     }
 
     /// Counts a stream session for series, alerts and recent requests.
