@@ -32,7 +32,14 @@ build_tests() { without_warnings test --no-run "$@"; }
 lint() { without_warnings clippy "$@"; }
 
 # Reading the comments also checks their links.
-document() { without_warnings doc --workspace --lib --no-deps --document-private-items; }
+document() {
+    local driver
+    driver=$(rustc --print sysroot)/bin/clippy-driver
+
+    # Rustdoc needs each crate to be checked. With the variables of `cargo clippy`, Cargo reuses the checks of `lint`.
+    [ ! -x "$driver" ] || export RUSTC_WORKSPACE_WRAPPER=$driver CLIPPY_ARGS=
+    without_warnings doc --workspace --lib --no-deps --document-private-items
+}
 
 # rust NAME OPTION...: the options are those of rust_tests.py.
 rust() {
