@@ -12,7 +12,8 @@ use tokio::runtime::{Builder, Runtime};
 /// As with C's `malloc`, a block has this alignment unless it is smaller than that.
 const NATURAL_ALIGNMENT: usize = 16;
 const RETURN_EVERY: Duration = Duration::from_secs(5);
-/// How long free pages are kept for reuse while memory is in demand.
+/// How long free pages are kept for reuse while memory is in demand. A shorter time costs plugins
+/// that buffer large bodies more page faults.
 const PURGE_DELAY: Duration = Duration::from_millis(100);
 /// The number of `mi_option_purge_delay` in mimalloc.h.
 const PURGE_DELAY_OPTION: c_int = 15;
