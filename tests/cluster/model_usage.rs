@@ -8,8 +8,8 @@ use support::{
     Folder, JSON, Node, PATIENCE, PostgresServer, Response, Upstream, free_ports, wait_for,
 };
 
-use super::Cluster;
 use super::followers::{READ_ONLY, follower, member};
+use super::{Cluster, alive};
 
 const CHAT: &str = r#"{"messages": [{"role": "user", "content": "Hello"}]}"#;
 
@@ -140,6 +140,25 @@ fn members_keep_the_calls_of_one_that_restarts_or_never_returns() {
     for _ in 0..2 {
         stop(cluster.nodes.remove(0));
         expect_calls(&cluster.nodes[0], 3);
+    }
+}
+
+#[test]
+fn a_member_leaves_its_calls_with_one_that_has_only_just_connected() {
+    let (provider, mut cluster) = (Upstream::respond(|_| completion()), Cluster::start(2));
+    add_model(&cluster.nodes[0], &provider);
+    call(&cluster.nodes[0]);
+    let mut stopped = stop(cluster.nodes.remove(1));
+    let mut running = cluster.nodes.remove(0);
+
+    // As in a rolling update, each member stops as soon as the other one is back.
+    for _ in 0..4 {
+        wait_for("the member is alone", || alive(&running) == 1);
+        let returned = stopped.restart();
+        wait_for("the members are connected", || alive(&running) == 2);
+
+        (stopped, running) = (stop(running), returned);
+        expect_calls(&running, 1);
     }
 }
 

@@ -116,6 +116,7 @@ pub async fn hand_over(context: &AdminContext) {
         counts: SavedModelUsage::empty(),
     };
     let asking = Recipient::all(context)
+        .await
         .into_iter()
         .map(|recipient| async move {
             (recipient.send(context, empty).await == Some(true)).then_some(recipient)

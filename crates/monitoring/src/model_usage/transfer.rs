@@ -62,7 +62,7 @@ pub(super) enum Recipient {
 }
 
 impl Recipient {
-    pub fn all(context: &AdminContext) -> Vec<Self> {
+    pub async fn all(context: &AdminContext) -> Vec<Self> {
         if context.running.member_link().is_some() {
             return vec![Self::Member];
         }
@@ -70,7 +70,16 @@ impl Recipient {
             return vec![Self::Database];
         }
 
-        let overview = context.peers.overview();
+        let Some(cluster) = context.peers.cluster() else {
+            return Vec::new();
+        };
+
+        // The cached overview can be a second old, and miss a member that has just connected.
+        let overview = match timeout(TIMEOUT, cluster.status()).await {
+            Ok(Ok(current)) => Some(Arc::new(current)),
+            _ => cluster.overview(),
+        };
+
         let peers = overview.iter().flat_map(|overview| &overview.status.peers);
         let live = peers.filter(|peer| peer.live);
         live.map(|peer| Self::Peer(peer.node)).collect()
