@@ -15,6 +15,7 @@ use troop::kit::cache::{Cache, CacheKey, CachedResponse};
 use troop::plugin::{Exchange, Services};
 use troop::services::counters::Moment;
 use troop_admin::server::{self, AdminListener};
+use troop_admin_core::consistency::SingleAuthority;
 use troop_admin_core::context::{AdminContext, AdminOptions, NodeIdentity, Schemas};
 use troop_admin_core::log_levels::LogLevels;
 use troop_admin_core::peers::NoPeers;
@@ -182,6 +183,9 @@ pub fn context(options: AdminOptions, catalog: Arc<ArcSwap<Catalog>>) -> Arc<Adm
         groups: Arc::default(),
         audit: Arc::default(),
         peers: Arc::new(NoPeers),
+        consistency: Arc::new(SingleAuthority),
+        cluster: None,
+        database: None,
         file_hash: None.into(),
         configuration_hash: ArcSwap::from_pointee("0".repeat(32)),
         loading: tokio::sync::Mutex::default(),

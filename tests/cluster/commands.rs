@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use support::{Node, Response, Upstream, wait_for};
+use troop_catalog::row::command_id;
 
 use super::link::LinkedCluster;
 use super::{Cluster, status};
@@ -171,7 +172,7 @@ fn a_disconnected_node_executes_missed_commands_later() {
 
 #[test]
 fn a_health_override_is_deleted_with_its_target() {
-    let mut pair = LinkedCluster::start(2);
+    let pair = LinkedCluster::start(2);
     let [a, b] = &pair.cluster.nodes[..] else {
         panic!("two nodes")
     };
@@ -187,11 +188,6 @@ fn a_health_override_is_deleted_with_its_target() {
     assert_eq!(a.admin.delete(&target).status, 204);
     assert_eq!(history(b, &target)["alive"], true);
     pair.mend();
-    // the override is also deleted if it is only found at the start of a node
-    pair.cluster.nodes = std::mem::take(&mut pair.cluster.nodes)
-        .into_iter()
-        .map(Node::restart)
-        .collect();
     pair.cluster.meet();
     for node in &pair.cluster.nodes {
         wait_for("the health override is deleted", || {
@@ -204,9 +200,11 @@ fn a_health_override_is_deleted_with_its_target() {
     }
 }
 
-/// The current version of a target's health overrides.
+/// The current version of the row with the health override of a whole target.
 fn history(node: &Node, target: &str) -> Value {
-    let path = target.replace("/upstreams/u/targets", "/cluster/history/target_marks");
+    let target = target.trim_start_matches("/upstreams/u/targets/");
+    let id = command_id(&format!("health {target} *"));
+    let path = format!("/cluster/history/sessions/{id}");
     let response = node.admin.get(&path);
     response.json()["versions"][0].clone()
 }
@@ -287,16 +285,17 @@ fn health_overrides_apply_to_all_nodes() {
     );
     everywhere(&cluster.nodes[0], "PUT", &format!("{other}/unhealthy"), 204);
     everywhere(&cluster.nodes[0], "DELETE", &target, 204);
-    assert!(
-        cluster
-            .nodes
-            .iter()
-            .all(|node| history(node, &target)["alive"] == false
-                && history(node, &other)["alive"] == true)
-    );
+    for node in &cluster.nodes {
+        wait_for("the override is deleted", || {
+            history(node, &target)["alive"] == false
+        });
+        assert_eq!(history(node, &other)["alive"], true);
+    }
     everywhere(&cluster.nodes[0], "DELETE", "/upstreams/u", 204);
     for node in &cluster.nodes {
-        assert_eq!(history(node, &other)["alive"], false);
+        wait_for("the other override is deleted", || {
+            history(node, &other)["alive"] == false
+        });
         assert_eq!(
             node.admin.get("/cluster/conflicts").expect(200)["data"],
             json!([])

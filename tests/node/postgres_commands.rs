@@ -179,7 +179,7 @@ fn a_node_that_lacks_a_secret_objects_and_the_query_is_deleted() {
 /// With the path of an earlier version's program in `PREVIOUS_TROOP`, the other node has that one.
 #[test]
 #[ignore = "needs postgres"]
-fn a_node_of_the_previous_release_confirms_changes_and_reads_commands() {
+fn a_node_of_the_previous_release_confirms_changes_and_responds_to_queries() {
     let server = PostgresServer::start();
     let previous = std::env::var("PREVIOUS_TROOP").unwrap_or_else(|_| program().to_owned());
     let settings = server.settings();
@@ -194,15 +194,12 @@ fn a_node_of_the_previous_release_confirms_changes_and_reads_commands() {
     });
     assert!(other.admin.is_ok("/consumers/anna"));
 
-    // Nodes read commands in order, so this one follows the queries.
-    let changed = one.admin.put("/debug/cluster/log-level/warn", json!({}));
-    assert!(changed.status < 300);
-    wait_for("it has read the commands", || {
-        other
-            .admin
-            .get("/debug/node/log-level")
-            .text()
-            .contains("warn")
-    });
+    // The previous release stores the row of a purge, and keeps serving.
+    one.admin.delete("/proxy-cache").expect(204);
+    for node in [&one, &other] {
+        let usage = node.admin.get("/model-usage").expect(200);
+        assert_eq!(usage["missing_nodes"], json!([]));
+    }
+    assert_eq!(other.proxy.get("/").status, 404);
     assert!(!other.log().contains("cannot read the command"));
 }

@@ -165,7 +165,9 @@ impl Layout {
         let record = Record::decode(&decrypt(kind, id.as_bytes(), sealed)).expect("a record");
         let is_skipped = kind.starts_with('@') || kind.ends_with("_additive");
         if let Some(body) = record.body.as_deref().filter(|_| !is_skipped) {
-            self.add_row(kind, &json(body));
+            // A row that expires has that time in a second line.
+            let mut lines = body.split(|byte| *byte == b'\n');
+            self.add_row(kind, &json(lines.next().expect("a row")));
         }
     }
 

@@ -99,7 +99,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
     state = r'impl Transferable for \w+ \{\s*const NAME: [^=]*= ([^;]*);[^{]*?type Saved = ([^;]*);'
     states = [f"state {name}: {one_line(saved)}" for name, saved in re.findall(state, SOURCE)]
     assert len(states) == SOURCE.count("impl Transferable for"), "a state is declared differently"
-    commands = ["PluginMessages", "HealthOverrides", "HEALTH_OVERRIDES"]
+    commands = ["HealthOverrides", "HEALTH_OVERRIDES"]
     # in the response to the query "inspection"
     queries.append("SourceReport")
     # what a member responds for its followers
@@ -116,7 +116,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
             "ChangeOrigin",
             "OriginNotes",
         ],
-        f"store.{versions.store}": ["Position", "ChangeHeader", "ChangeOrigin", "RunningTtls"],
+        f"store.{versions.store}": ["Position", "ChangeHeader", "ChangeOrigin", "RunningTtls", "NodeCommand"],
         f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "KnownCounts", "ProviderData", "LoggedCommands", "SavedModelUsage"],
         f"followers.{versions.followers}": [
             *("FollowerGreeting", "MemberGreeting", "CopyNote"),

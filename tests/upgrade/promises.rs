@@ -26,8 +26,13 @@ fn record(options: &[&str]) -> Folder {
 }
 
 fn assert_same(released: &Layout, current: &Layout) {
-    let gone = Vec::from_iter(released.0.difference(&current.0));
+    let mut gone = Vec::from_iter(released.0.difference(&current.0));
     let mut new = Vec::from_iter(current.0.difference(&released.0));
+
+    // A purge is a row of `sessions` with an expiry time, which the last release can read.
+    gone.retain(|line| !line.starts_with("proxy_cache_purges"));
+    gone.retain(|line| !line.starts_with("troop_commands"));
+    new.retain(|line| *line != "troop_changes.edits[].expires: number");
 
     // The last release knows these fields, but has no default for them.
     new.retain(|line| !line.ends_with(".allow_other_models: boolean"));

@@ -1,22 +1,19 @@
 //! Asks all nodes of the cluster something at the same time, and collects their responses. That
 //! includes followers if the query says so.
 
-use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::rt::task::spawn_blocking;
 use cluster::id::NodeId;
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::{OptionFuture, join3};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::context::AdminContext;
 use crate::followers::{self, queries};
-use crate::peers::database;
+use crate::peers::{self, Audience, PeerRequest, in_background};
 use crate::response::AdminResponse;
 
 /// How many clients can ask all nodes at the same time, and how long others wait. More would keep
@@ -29,8 +26,7 @@ static CLIENTS: Semaphore = Semaphore::const_new(MAX_CLIENTS);
 pub trait NodeQuery: Serialize + DeserializeOwned + Send + 'static {
     /// Identifies the query in messages between nodes.
     const NAME: &'static str;
-    /// Whether the nodes that share a PostgreSQL database are asked too. Their responses are
-    /// written to a table unencrypted, so this only suits rare queries without secrets.
+    /// See [`PeerRequest::USES_DATABASE`].
     const REACHES_DATABASE_NODES: bool = false;
     type Response: Serialize + DeserializeOwned + Send + 'static;
 
@@ -47,29 +43,25 @@ pub trait NodeQuery: Serialize + DeserializeOwned + Send + 'static {
     fn combine(&self, _responses: &mut [(NodeLabel, Self::Response)]) {}
 }
 
-/// A query that this node responds to. Older nodes don't know new ones, and are missing in results.
-#[derive(Clone, Copy)]
-pub struct QueryEntry {
-    pub(crate) name: &'static str,
-    pub(crate) reaches_database_nodes: bool,
-    pub(crate) respond: fn(&[u8], &AdminContext) -> Option<Vec<u8>>,
-    pub(crate) combine: fn(&[u8], Vec<queries::EncodedResponse>) -> Option<Vec<u8>>,
-}
+impl<Q: NodeQuery> PeerRequest for Q {
+    type Reply = Q::Response;
+    const USES_DATABASE: bool = Q::REACHES_DATABASE_NODES;
 
-impl QueryEntry {
-    pub const fn of<Q: NodeQuery>() -> Self {
-        Self {
-            name: Q::NAME,
-            reaches_database_nodes: Q::REACHES_DATABASE_NODES,
-            respond: respond::<Q>,
-            combine: queries::combine::<Q>,
-        }
+    fn topic() -> String {
+        Q::NAME.to_owned()
     }
-}
 
-fn respond<Q: NodeQuery>(body: &[u8], context: &AdminContext) -> Option<Vec<u8>> {
-    let query: Q = serde_json::from_slice(body).ok()?;
-    serde_json::to_vec(&query.respond(context)).ok()
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    fn decode(body: Vec<u8>) -> Option<Self> {
+        serde_json::from_slice(&body).ok()
+    }
+
+    async fn handle(self, context: Arc<AdminContext>) -> Option<Q::Response> {
+        in_background(move || self.respond(&context)).await
+    }
 }
 
 /// A node, as the Admin API shows it.
@@ -114,79 +106,59 @@ pub async fn ask<Q: NodeQuery>(
     context: &Arc<AdminContext>,
     query: Q,
 ) -> NodeResponses<Q::Response> {
-    let body = serde_json::to_vec(&query).unwrap_or_default();
-    let entry = QueryEntry::of::<Q>();
-    let of_followers = (query.reaches_followers()).then(|| queries::ask_all(context, entry, &body));
-    let own_context = Arc::clone(context);
-    let own = in_background(move || query.respond(&own_context));
-    let of_members = ask_members(context, entry, Q::NAME, &body);
-    let (others, of_followers) = join(of_members, OptionFuture::from(of_followers)).await;
+    let of_followers = (query.reaches_followers()).then(|| queries::ask_all(context, &query));
+    let of_members = peers::call(context, &query, Audience::All);
+    let own = query.handle(Arc::clone(context));
+    let (own, replies, of_followers) =
+        join3(own, of_members, OptionFuture::from(of_followers)).await;
 
     let mut all = NodeResponses {
         responses: Vec::new(),
         missing: Vec::new(),
     };
-    let response = own.await;
-    all.add(own_label(context).await, response);
-    for (node, body) in others {
-        // large ones would keep other clients waiting
-        let read = in_background(move || serde_json::from_slice::<Q::Response>(&body?).ok());
-        all.add(node, read.await.flatten());
-    }
+    all.add(own_label(context).await, own);
 
-    let (groups, mut missing) = of_followers.unwrap_or_default();
-    for body in groups {
-        let read = in_background(move || {
-            serde_json::from_slice::<queries::FollowerResponses<Q::Response>>(&body).ok()
-        });
-        match read.await.flatten() {
-            Some(group) => {
-                all.responses.extend(group.responses);
-                missing.extend(group.missing);
+    // Callers add the label for the nodes that their query isn't meant to reach.
+    if Q::REACHES_DATABASE_NODES || context.peers.can_be_asked() {
+        match (replies, context.peers.nodes().await) {
+            (Ok(mut replies), Some(mut nodes)) => {
+                nodes.extend(replies.keys().copied());
+                for node in nodes {
+                    all.add(label(context, node).await, replies.remove(&node).flatten());
+                }
             }
-            None => missing.push("some followers".to_owned()),
+            (replies, _) => {
+                let error = replies.err().map(tracing::field::display);
+                tracing::debug!(error, query = Q::NAME, "cannot ask the other nodes");
+                all.missing.extend(context.peers.unknown_nodes());
+            }
         }
     }
-    queries::shorten(&mut missing);
-    all.missing.extend(missing);
+
+    if let Some(followers) = of_followers {
+        all.responses.extend(followers.responses);
+        all.missing.extend(followers.missing);
+    }
     all
 }
 
-/// The other members that a query reaches, each with its response if that has arrived in time.
-pub(crate) async fn ask_members(
-    context: &AdminContext,
-    entry: QueryEntry,
-    topic: &str,
-    body: &[u8],
-) -> Vec<(NodeLabel, Option<Vec<u8>>)> {
-    match context.peers.database() {
-        Some(table) if entry.reaches_database_nodes => {
-            database::ask_all(table, context.node.id, topic, body).await
-        }
-        _ => context.peers.ask_all(topic, body).await,
+/// Another member.
+pub(crate) async fn label(context: &AdminContext, node: NodeId) -> NodeLabel {
+    let name = context.peers.name_of(node).await;
+    NodeLabel {
+        id: node.to_string(),
+        name: name.unwrap_or_else(|| node.to_string()),
     }
-}
-
-/// Starts `work` on a blocking thread. The result is `None` if it panics. Work and result are
-/// boxed, or Tokio's code for a task would be compiled again for each query.
-fn in_background<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> impl Future<Output = Option<T>> {
-    type Outcome = Box<dyn Any + Send>;
-    fn start(work: Box<dyn FnOnce() -> Outcome + Send>) -> JoinHandle<Outcome> {
-        spawn_blocking(work)
-    }
-    let running = start(Box::new(move || -> Outcome { Box::new(work()) }));
-    async move { Some(*running.await.ok()?.downcast::<T>().ok()?) }
 }
 
 /// This node.
 pub async fn own_label(context: &AdminContext) -> NodeLabel {
-    let known = context.peers.own_label().await;
-    known.unwrap_or_else(|| NodeLabel {
-        id: context.node.id.to_string(),
-        name: context.node.name(),
-    })
+    let id = context.node.id;
+    let name = context.peers.name_of(NodeId(id.as_u128())).await;
+    NodeLabel {
+        id: id.to_string(),
+        name: name.unwrap_or_else(|| context.node.name()),
+    }
 }
 
 /// The name of a node with this ID.
@@ -198,7 +170,9 @@ pub async fn name(context: &AdminContext, id: &str) -> String {
     {
         return name;
     }
-    let known = context.peers.name_of(id).await;
+
+    let asking = id.parse().ok().map(|node| context.peers.name_of(node));
+    let known = OptionFuture::from(asking).await.flatten();
     known.unwrap_or_else(|| context.node.name())
 }
 
@@ -217,9 +191,8 @@ pub async fn ask_node<Q: NodeQuery>(
     node: NodeId,
     query: &Q,
 ) -> Option<Q::Response> {
-    let body = serde_json::to_vec(query).ok()?;
-    let response = context.peers.ask(node, Q::NAME, &body).await?;
-    serde_json::from_slice(&response).ok()
+    let replies = peers::call(context, query, Audience::Only(node)).await;
+    replies.ok()?.remove(&node)?
 }
 
 #[cfg(test)]

@@ -6,19 +6,26 @@
 //! - `X-Config-Stamp` identifies it, so that `X-Config-Min-Stamp` can wait for it on another node.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_web::http::Method;
 use actix_web::http::header::HeaderMap;
-use cluster::ConsistencyToken;
-use cluster::engine::Acks;
+use async_trait::async_trait;
+use cluster::engine::{Acks, RecordStatus};
 use cluster::id::NodeId;
+use cluster::{ConsistencyToken, NodeStopped};
+use schema::EntitySchema;
+use serde_json::Value;
 use troop_authority::replication::Replication;
 use troop_authority::{WriteConcern, WriteReceipt};
+use troop_catalog::history::ChangedRow;
+use troop_catalog::{Catalog, Row, RowKey, WriteError};
+use uuid::Uuid;
 
 use crate::context::AdminContext;
-use crate::followers;
 use crate::response::AdminResponse;
+use crate::{conflicts, followers};
 
 /// How long to wait for the nodes that a client requests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,9 +34,149 @@ const MAX_NAMED_FOLLOWERS: usize = 50;
 /// How long to wait for the change that a client wants to read.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Waits for the changes of other members, and finds the conflicts between them. The default
+/// methods are those of a node whose changes are all decided in one place.
+#[async_trait]
+pub trait Consistency: Send + Sync {
+    /// Whether nodes accept changes independently of each other, and merge them later.
+    fn merges_changes(&self) -> bool {
+        false
+    }
+
+    /// False while this node waits for the configuration of the others.
+    fn is_synchronized(&self) -> bool {
+        true
+    }
+
+    /// Waits for the change that a client wants to read, and returns how many nodes must apply its
+    /// own.
+    async fn before_request(
+        &self,
+        _method: &Method,
+        _headers: &HeaderMap,
+    ) -> Result<WriteConcern, AdminResponse> {
+        Ok(WriteConcern::default())
+    }
+
+    /// Fails if a change of this many entities is too large to be sent.
+    fn check_size(&self, _entities: usize) -> Result<(), WriteError> {
+        Ok(())
+    }
+
+    /// Waits for changes that only other nodes have. Returns whether any may have arrived.
+    async fn catch_up(&self) -> Result<bool, WriteError> {
+        Ok(false)
+    }
+
+    /// Fails if an unreachable node may have one of these entities, which this node lacks.
+    async fn require_absent(
+        &self,
+        _missing: &[(&'static EntitySchema, RowKey)],
+    ) -> Result<(), WriteError> {
+        Ok(())
+    }
+
+    /// The records that are part of a conflict between nodes.
+    async fn conflicts(&self) -> Result<Vec<RecordStatus>, NodeStopped> {
+        Ok(Vec::new())
+    }
+
+    /// The conflict that an entity's own endpoint shows.
+    async fn conflict_of(&self, _row: &Row) -> Option<Value> {
+        None
+    }
+
+    /// Whether an entity is stored, but not in effect because of a conflict.
+    async fn is_inactive(
+        &self,
+        _entity: &'static EntitySchema,
+        _id: Uuid,
+    ) -> Result<bool, WriteError> {
+        Ok(false)
+    }
+
+    /// The inactive entities that a change lets take effect.
+    async fn activated(
+        &self,
+        _before: &Catalog,
+        _after: &Catalog,
+        _changed: &[ChangedRow],
+    ) -> Result<Vec<Row>, WriteError> {
+        Ok(Vec::new())
+    }
+}
+
+/// For a single node, a follower, and the nodes that share a PostgreSQL database.
+pub struct SingleAuthority;
+
+impl Consistency for SingleAuthority {}
+
+/// For the members of a cluster.
+pub struct ClusterConsistency(pub Arc<Replication>);
+
+#[async_trait]
+impl Consistency for ClusterConsistency {
+    fn merges_changes(&self) -> bool {
+        true
+    }
+
+    fn is_synchronized(&self) -> bool {
+        self.0.is_ready()
+    }
+
+    async fn before_request(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+    ) -> Result<WriteConcern, AdminResponse> {
+        before(&self.0, method, headers).await
+    }
+
+    fn check_size(&self, entities: usize) -> Result<(), WriteError> {
+        Replication::check_size(entities)
+    }
+
+    async fn catch_up(&self) -> Result<bool, WriteError> {
+        self.0.catch_up().await?;
+        Ok(true)
+    }
+
+    async fn require_absent(
+        &self,
+        missing: &[(&'static EntitySchema, RowKey)],
+    ) -> Result<(), WriteError> {
+        self.0.require_absent(missing).await
+    }
+
+    async fn conflicts(&self) -> Result<Vec<RecordStatus>, NodeStopped> {
+        self.0.handle().conflicts().await
+    }
+
+    async fn conflict_of(&self, row: &Row) -> Option<Value> {
+        conflicts::of_entity(&self.0, row.schema, row.id).await
+    }
+
+    async fn is_inactive(
+        &self,
+        entity: &'static EntitySchema,
+        id: Uuid,
+    ) -> Result<bool, WriteError> {
+        Ok(self.0.inactive(entity, id).await?.is_some())
+    }
+
+    async fn activated(
+        &self,
+        before: &Catalog,
+        after: &Catalog,
+        changed: &[ChangedRow],
+    ) -> Result<Vec<Row>, WriteError> {
+        self.0.activated(before, after, changed).await
+    }
+}
+
 /// Parses the client's headers, and waits until the node has the change that the request depends
 /// on. That is the same for all methods.
-pub async fn before(
+async fn before(
     cluster: &Replication,
     _method: &Method,
     headers: &HeaderMap,
@@ -110,7 +257,7 @@ pub fn waits_for_all(headers: &HeaderMap) -> bool {
 
 /// Waits for the other nodes of a shared database, and returns those that lack a change.
 pub async fn behind_on_database(context: &AdminContext, limit: Duration) -> Vec<NodeId> {
-    let Some(peers) = context.peers.database().map(|database| database.peers()) else {
+    let Some(peers) = context.database.as_ref().map(|database| database.peers()) else {
         return Vec::new();
     };
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use serde_json::Value;
+use troop_authority::replication::Replication;
 use troop_authority::{Authority, ChangeOrigin, WriteConcern, validate_limited};
 pub use troop_catalog::Schemas;
 use troop_catalog::history::ChangeHistory;
@@ -16,12 +17,14 @@ use troop_routing::balancer::upstream_health::UpstreamHealth;
 use troop_settings::Settings;
 use troop_settings::files::SettingCertificate;
 use troop_settings::value::Database;
+use troop_store::postgres::CommandTable;
 use uuid::Uuid;
 
 use crate::access::{AccessControl, AdminAccessOptions};
 use crate::allowed_callers::AllowedCallers;
 use crate::audit::AuditLog;
 use crate::changes::groups::ChangeGroups;
+use crate::consistency::Consistency;
 use crate::log_levels::LogLevels;
 use crate::peers::Peers;
 use crate::running_node::RunningNode;
@@ -48,7 +51,13 @@ pub struct AdminContext {
     pub history: Arc<dyn ChangeHistory>,
     pub groups: Arc<ChangeGroups>,
     pub audit: Arc<AuditLog>,
+    /// Carries requests to the other members.
     pub peers: Arc<dyn Peers>,
+    pub consistency: Arc<dyn Consistency>,
+    /// Set on a member of a cluster, for `/cluster` and for the steps of joining.
+    pub cluster: Option<Arc<Replication>>,
+    /// Set on a node with PostgreSQL.
+    pub database: Option<Arc<CommandTable>>,
     /// 32 hexadecimal digits that identify the configuration of a node without a database.
     pub configuration_hash: ArcSwap<String>,
     /// The same for the configured document, when it was last read. `None` if there is none.
@@ -191,6 +200,9 @@ impl AdminContext {
             groups: Arc::default(),
             audit: Arc::default(),
             peers: Arc::clone(&self.peers),
+            consistency: Arc::clone(&self.consistency),
+            cluster: self.cluster.clone(),
+            database: self.database.clone(),
             configuration_hash: ArcSwap::new(self.configuration_hash.load_full()),
             file_hash: ArcSwapOption::new(self.file_hash.load_full()),
             loading: tokio::sync::Mutex::default(),

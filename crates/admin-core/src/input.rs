@@ -22,7 +22,7 @@ pub fn take(
     match std::mem::take(&mut call.body) {
         DecodedBody::Json(Value::Object(mut input)) => {
             // clients may send back what they have read
-            if call.context.peers.merges_changes() {
+            if call.context.consistency.merges_changes() {
                 input.remove(CONFLICT);
             }
             input

@@ -9,6 +9,7 @@ pub mod audit;
 pub mod body;
 pub mod changes;
 pub mod client;
+pub mod commands;
 pub mod conflicts;
 pub mod connections;
 pub mod consistency;

@@ -74,6 +74,7 @@ impl NodeQuery for LogLevelChange {
     const NAME: &'static str = "log level";
     /// Whether the level has changed.
     type Response = bool;
+    const REACHES_DATABASE_NODES: bool = true;
 
     fn reaches_followers(&self) -> bool {
         self.includes_followers

@@ -9,9 +9,11 @@ use actix_web::http::Method;
 use percent_encoding::percent_decode_str;
 use troop_catalog::WriteError;
 
-use crate::all_nodes::{NodeQuery, QueryEntry};
+use crate::all_nodes::NodeQuery;
 use crate::body::AcceptedFormats;
 use crate::declaration::{Declaration, Operation, Parameter, Parameters};
+use crate::followers::queries::AskFollowers;
+use crate::peers::{PeerRequest, RequestEntry};
 use crate::query::QueryParams;
 use crate::request::AdminRequest;
 use crate::response::{AdminResponse, AdminResult};
@@ -97,7 +99,7 @@ impl Endpoint {
 pub struct EndpointTable {
     root: PathNode,
     /// What these endpoints ask other nodes.
-    pub queries: Vec<QueryEntry>,
+    pub queries: Vec<RequestEntry>,
 }
 
 #[derive(Default)]
@@ -140,7 +142,13 @@ impl EndpointTable {
 
     /// Responds to this query when other nodes send it.
     pub fn answer<Q: NodeQuery>(&mut self) {
-        self.queries.push(QueryEntry::of::<Q>());
+        self.serve::<Q>();
+        self.serve::<AskFollowers<Q>>();
+    }
+
+    /// Responds to this request when other members send it.
+    pub fn serve<R: PeerRequest>(&mut self) {
+        self.queries.push(RequestEntry::of::<R>());
     }
 
     /// Accepts whole configurations at this path, also in YAML.

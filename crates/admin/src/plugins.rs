@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use schema::{Object, Value};
 use troop_admin_core::body::DecodedBody;
+use troop_admin_core::commands;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
@@ -68,10 +69,5 @@ async fn send(
     plugin: &'static Descriptor,
     message: Option<String>,
 ) -> Result<(), EndpointResponse> {
-    let (peers, services) = (&call.context.peers, &call.context.services);
-    let sent = peers.send_message(services, plugin, message, call.write_options.concern);
-    if let Some(receipt) = sent.await? {
-        call.set_receipt(receipt);
-    }
-    Ok(())
+    commands::messages::send(&call, plugin, message).await
 }

@@ -3,7 +3,6 @@
 
 #[cfg(test)]
 mod bodies_tests;
-pub mod command_log;
 mod commands;
 mod duplicates;
 mod history;
@@ -17,7 +16,6 @@ mod quarantine;
 mod quota;
 pub mod records;
 mod scrub;
-mod send;
 mod storage;
 mod unsupported;
 mod write;
@@ -37,12 +35,11 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use troop_base::clock;
 use troop_catalog::Catalog;
-use troop_plugin::registry::PLUGINS;
 use troop_store::{EmbeddedStore, StoreError};
 
 use crate::replication::local_catalog::LocalCatalog;
 use crate::{ChangeOrigin, ChangeSource};
-pub use commands::{Commands, is_command};
+pub use commands::{is_command, overrides_key};
 pub use inactive::in_time;
 pub use load::{MeasuredChange, NodeLoad, processor_time};
 pub use quota::{AllowanceNeeded, LimitStats, SharedLimits};
@@ -70,7 +67,6 @@ pub struct Replication {
     advertised: String,
     configuration: Arc<dyn LocalCatalog>,
     overview: ArcSwapOption<Overview>,
-    commands: Arc<Commands>,
     /// Whether the node's configuration is still being merged into the cluster. Changes to it would
     /// be lost.
     migrating: AtomicBool,
@@ -93,11 +89,9 @@ impl Replication {
         mut config: ClusterConfig,
         store: Arc<EmbeddedStore>,
         configuration: Arc<dyn LocalCatalog>,
-        commands: Commands,
         crashed: bool,
         allows_merge: bool,
     ) -> Result<Arc<Self>, ClusterStartError> {
-        let commands = Arc::new(commands);
         let (applied, mut has_applied) = watch::channel(false);
         let clustered = store
             .is_clustered()
@@ -107,7 +101,6 @@ impl Replication {
         let storage = storage::ClusterStorage {
             store: Arc::clone(&store),
             configuration: configuration.clone(),
-            commands: Arc::clone(&commands),
             applied,
             own: Arc::clone(&own),
             crashed,
@@ -136,7 +129,6 @@ impl Replication {
             advertised,
             configuration,
             overview: ArcSwapOption::empty(),
-            commands,
             migrating,
             first_join: (!clustered).then_some(has_joined),
             limits,
@@ -314,16 +306,14 @@ impl Replication {
                 }
             }
             self.load.sample();
-            self.commands.retry_waiting();
         }
     }
 
-    /// Deletes expired rows, and health overrides of deleted targets. They are deleted by the live
-    /// node with the smallest ID; if it does not do so, by the next one.
+    /// Deletes expired rows, and tokens without a parent. They are deleted by the live node with
+    /// the smallest ID; if it does not do so, by the next one.
     async fn sweep(self: Arc<Self>) {
         let mut tick = interval(SWEEP_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut recalled = false;
         loop {
             tick.tick().await;
             let Ok(overview) = self.handle.status().await else {
@@ -344,17 +334,8 @@ impl Replication {
                 .count() as u64;
             let until = time.saturating_sub(EXPIRY_GRACE + before * SWEEP_DELAY_PER_NODE);
             self.sweep_rows(until).await;
-            if self.is_ready() {
-                let orphans = async {
-                    if !std::mem::replace(&mut recalled, true) {
-                        self.recall_orphans().await?;
-                    }
-                    self.sweep_tokens(until).await?;
-                    self.sweep_orphans(until).await
-                };
-                if orphans.await.is_err() {
-                    return;
-                }
+            if self.is_ready() && self.sweep_tokens(until).await.is_err() {
+                return;
             }
         }
     }
@@ -404,26 +385,12 @@ impl Replication {
 
     /// Removes a node and its data from the cluster. Only removes live nodes if `force` is true.
     pub async fn forget(&self, node: NodeId, force: bool) -> Result<(), ClusterError> {
-        self.handle.forget(node, force).await?;
-        self.forget_messages(node).await;
-        Ok(())
+        self.handle.forget(node, force).await
     }
 
     /// Removes this node from the cluster before it stops.
     pub async fn leave(&self) -> Result<(), ClusterError> {
-        self.forget_messages(self.node()).await;
         self.handle.leave().await
-    }
-
-    async fn forget_messages(&self, node: NodeId) {
-        let drafts = PLUGINS
-            .iter()
-            .filter_map(|plugin| plugin.messages)
-            .map(|kind| Draft::deletion(RecordKey::new(kind, node.to_string())))
-            .collect();
-        if let Err(error) = self.handle.write(drafts, Acks::None, Duration::ZERO).await {
-            tracing::warn!(%error, %node, "cannot delete the messages of a removed node");
-        }
     }
 }
 

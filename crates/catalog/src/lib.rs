@@ -315,8 +315,9 @@ impl Catalog {
 
     /// Whether there is anything for requests to the proxy.
     pub fn is_configured(&self) -> bool {
-        let mut tables = self.tables.iter();
-        tables.any(|table| !table.rows.is_empty() && !is_access_control(table.schema))
+        self.tables()
+            .filter(|table| !is_access_control(table.schema))
+            .any(|table| table.rows.values().any(|row| !row.is_command()))
     }
 
     /// The IDs of an entity's rows, including expired ones.

@@ -65,7 +65,10 @@ impl Catalog {
             return RowPage::default();
         };
         match &page.tags {
-            None => fill(table.from(page.from), page.size),
+            None => {
+                let rows = table.from(page.from);
+                fill(rows.filter(|row| !row.is_command()), page.size)
+            }
             Some(filter) => {
                 let ids = TagMatches {
                     table,

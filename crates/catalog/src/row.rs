@@ -267,6 +267,12 @@ impl Row {
         self.schema.name == "plugins" && self.name().is_some_and(|name| is_custom_plugin(&name))
     }
 
+    /// Whether the row carries a command to all nodes, such as a purge. These rows travel with the
+    /// configuration, but aren't part of it.
+    pub fn is_command(&self) -> bool {
+        self.id.as_u64_pair().0 == COMMAND_PREFIX && self.schema.name == COMMAND_ENTITY
+    }
+
     /// Whether the row has `enabled: false`. Also works if its other fields are invalid.
     pub fn is_disabled(&self) -> bool {
         let fields = some_fields(self.text(), |name| name == "enabled");
@@ -426,6 +432,17 @@ impl std::fmt::Debug for Row {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", self.schema.name, self.id)
     }
+}
+
+/// The entity whose rows carry commands. Nodes of 0.4.0 and read-only followers accept its rows.
+pub const COMMAND_ENTITY: &str = "sessions";
+/// The first half of a command's ID.
+const COMMAND_PREFIX: u64 = 0x636f_6d6d_616e_4d00;
+
+/// The ID of the command with this name.
+pub fn command_id(name: &str) -> Uuid {
+    let (_, hash) = Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes()).as_u64_pair();
+    Uuid::from_u64_pair(COMMAND_PREFIX, hash)
 }
 
 /// The time used for expiry, in milliseconds since the Unix epoch.

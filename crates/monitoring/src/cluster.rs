@@ -131,7 +131,7 @@ async fn own_status(call: AdminRequest) -> AdminResult {
 }
 
 fn cluster(call: &AdminRequest) -> Result<Arc<Replication>, AdminResponse> {
-    let cluster = call.context.peers.cluster().cloned();
+    let cluster = call.context.cluster.clone();
     cluster.ok_or_else(AdminResponse::not_found)
 }
 
@@ -344,7 +344,7 @@ async fn barrier(call: AdminRequest) -> AdminResult {
     let limit = Duration::from_secs_f64(seconds);
     let deadline = Instant::now() + limit;
 
-    let members = match call.context.peers.cluster() {
+    let members = match call.context.cluster.as_ref() {
         Some(cluster) => cluster.handle().barrier(limit).await.map_err(stopped)?,
         None => behind_on_database(&call.context, limit).await,
     };

@@ -24,7 +24,8 @@ use troop_admin_core::table::EndpointTable;
 pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     alerts::endpoints(table);
     table.answer::<cluster::followers::ProcessUsageQuery>();
-    if context.peers.cluster().is_some() {
+    troop_admin_core::followers::serve_members(table);
+    if context.cluster.is_some() {
         cluster::endpoints(table);
     } else if context.running.followers().is_some() {
         cluster::endpoints_outside_of_cluster(table);

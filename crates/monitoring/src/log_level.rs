@@ -60,7 +60,6 @@ async fn spread(call: &AdminRequest, change: LogLevelChange) -> AdminResult {
     let _turn = all_nodes::turn().await?;
     let all = all_nodes::ask(&call.context, change.clone()).await;
     let response = change.response(all.responses.iter().any(|(_, has_changed)| *has_changed));
-    call.context.peers.share_log_level(change).await?;
     if all.missing.is_empty() {
         return Ok(response);
     }

@@ -193,7 +193,7 @@ async fn show(call: AdminRequest) -> AdminResult {
     keeper::collect_parked(&call.context).await;
     let mut all = all_nodes::ask(&call.context, query).await;
     // Unlike other queries, this one has asked the nodes that share a database.
-    if call.context.peers.database().is_none() {
+    if call.context.database.is_none() {
         all.missing.extend(call.context.peers.unknown_nodes());
     }
 

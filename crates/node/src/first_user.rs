@@ -63,7 +63,7 @@ impl FirstUser {
         let Some(password) = settings.password.clone() else {
             let catalog = context.catalog.load();
             // the users of a cluster may not have arrived yet
-            if context.peers.cluster().is_none()
+            if context.cluster.is_none()
                 && context.options.access.is_enforced(&catalog)
                 && !is_set_up(&catalog)
             {
@@ -82,7 +82,7 @@ impl FirstUser {
             tokio::task::spawn_blocking(move || warn_if_ignored(&catalog, &password));
         });
         // in a cluster, this node must first know whether there are users
-        if context.peers.cluster().is_none() {
+        if context.cluster.is_none() {
             let _ = timeout(START_TIMEOUT, self.wait()).await;
         }
     }
@@ -106,7 +106,7 @@ fn warn_if_ignored(catalog: &Catalog, password: &str) {
 
 /// Creates the user unless there is one with a role. Retries until it succeeds.
 async fn create(context: &AdminContext, password: &str, is_awaited: &watch::Sender<bool>) {
-    if let Some(cluster) = context.peers.cluster()
+    if let Some(cluster) = &context.cluster
         && cluster.handle().ready().await.is_err()
     {
         return;

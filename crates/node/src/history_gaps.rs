@@ -54,7 +54,7 @@ impl FirstCopy {
     ) -> Option<()> {
         let (mut readiness, mut joined) = {
             let context = context.upgrade()?;
-            let cluster = context.peers.cluster()?;
+            let cluster = context.cluster.as_ref()?;
             (cluster.readiness(), cluster.first_join()?)
         };
         readiness.wait_for(|is_ready| *is_ready).await.ok()?;
@@ -76,7 +76,7 @@ impl FirstCopy {
 
 /// Does nothing on a node without a cluster.
 pub fn start(context: &Arc<AdminContext>, store: &Arc<EmbeddedStore>, first: FirstCopy) {
-    if context.peers.cluster().is_some() {
+    if context.cluster.is_some() {
         let (weak, store) = (Arc::downgrade(context), Arc::downgrade(store));
         let task = move || run(Weak::clone(&weak), Weak::clone(&store), first.clone());
         context.services.tasks.start("history_gaps", task);
@@ -95,7 +95,7 @@ async fn run(context: Weak<AdminContext>, store: Weak<EmbeddedStore>, first: Fir
         let (Some(context), Some(store)) = (context.upgrade(), store.upgrade()) else {
             return;
         };
-        if !context.peers.is_synchronized() {
+        if !context.consistency.is_synchronized() {
             continue;
         }
         let Some(gap) = find_gap(&store).await else {

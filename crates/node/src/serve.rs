@@ -177,7 +177,7 @@ impl Node {
         }
         save_state(&self.admin, &self.save_usage, self.saved_limits.as_deref()).await;
         self.follower_role.stop().await;
-        if let Some(database) = self.admin.peers.database() {
+        if let Some(database) = &self.admin.database {
             database.peers().leave().await;
         }
         let left = match limit {

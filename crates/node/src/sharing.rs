@@ -6,12 +6,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use troop_actors::upstreams::Upstreams;
-use troop_admin_core::all_nodes::QueryEntry;
+use troop_admin_core::commands;
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::followers::exchange::{self, MemberExchange};
 use troop_admin_core::followers::{directory, is_proxy, queries, quotas, releases};
-use troop_admin_core::peers::database::log_earlier_commands;
-use troop_authority::replication::command_log::{CommandLog, CommandReader};
+use troop_admin_core::peers::RequestEntry;
 use troop_followers::MemberLink;
 use troop_followers::endpoints::{EndpointLog, FollowerEndpoints, TargetEndpoints};
 use troop_followers::limits::{self, FollowerLimits};
@@ -53,16 +52,17 @@ pub async fn start_follower_limits(services: &Services, link: &Arc<MemberLink>) 
     let _ = follower_parts(services).limits.set(limits);
 }
 
-/// Call it before any follower connects, and before the node executes commands of its peers.
+/// Call it before any follower connects, and before the node responds to its peers.
 pub async fn start(
     context: &Arc<AdminContext>,
-    known_queries: &[QueryEntry],
+    known_queries: &[RequestEntry],
     postgres: Option<&PostgresStore>,
     upstreams: &Arc<Upstreams>,
 ) {
     let services = &context.services;
     directory::start(context, postgres);
     keeper::start(context);
+    commands::start(context).await;
 
     // The probes of a node that proxies nothing would say nothing about the proxies' connections.
     if context.running.followers().is_some() && !is_proxy(context) {
@@ -70,7 +70,6 @@ pub async fn start(
     }
 
     if let Some(followers) = context.running.followers() {
-        restore_commands(context, postgres).await;
         exchange::serve(context, followers);
         actix_rt::spawn(releases::exchange_regularly(Arc::downgrade(context)));
         let member = services.shared.get(MemberContext::default);
@@ -96,44 +95,10 @@ pub async fn start(
         ));
 
         let endpoints = follower_endpoints(services, upstreams);
-
-        CommandLog::of(services).keep_on(&services.disk_cache).await;
-
-        // There is nothing to set in an upstream without health checks.
-        let upstreams = Arc::clone(upstreams);
-        let commands = CommandReader::new(
-            Arc::clone(services),
-            Box::new(move |target, healthy| upstreams.set_health(target, healthy).unwrap_or(true)),
-        );
-        let exchange = MemberExchange::start(
-            context,
-            Arc::clone(link),
-            Arc::clone(limits),
-            commands,
-            endpoints,
-        );
+        let exchange =
+            MemberExchange::start(context, Arc::clone(link), Arc::clone(limits), endpoints);
         let _ = parts.exchange.set(exchange);
     }
-}
-
-/// Gives a member the commands from before its start. Without them, each follower would have to
-/// assume that it has missed a purge, and would clear its cache.
-async fn restore_commands(context: &AdminContext, postgres: Option<&PostgresStore>) {
-    let log = CommandLog::of(&context.services);
-    if context.peers.cluster().is_some() {
-        // The records of a cluster have them all.
-        return log.set_complete_since(0);
-    }
-    if let Some(postgres) = postgres {
-        // A node that starts from its copy mustn't wait for the database again.
-        let table = postgres.command_table();
-        if let Some(table) = table.filter(|_| postgres.health().has_caught_up()) {
-            log_earlier_commands(context, &table).await;
-        }
-        return;
-    }
-
-    log.keep_on(&context.services.disk_cache).await;
 }
 
 /// Keeps the addresses that the ingress controller knows ready for followers.

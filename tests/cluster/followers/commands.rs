@@ -4,10 +4,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde_json::{Value, json};
 use support::{Node, PostgresServer, Response, Upstream, free_ports, wait_for};
+use troop::services::disk_cache::DiskCache;
 
+use super::versions::previous;
 use super::{READ_ONLY, WRITABLE, cluster, follower, member};
 use crate::link::Link;
 use crate::publish;
+use crate::replicas::SECRET;
 
 const TARGET: &str = "/upstreams/pool/targets/127.0.0.1:9";
 
@@ -144,6 +147,137 @@ fn a_follower_gets_the_purge_that_it_has_missed_from_its_next_member() {
     second.mend();
     wait_for("the page is purged", || !is_hit(&follower, "one"));
     assert!(is_hit(&follower, "two"));
+}
+
+#[test]
+fn a_follower_that_has_missed_too_many_purges_clears_its_cache() {
+    let (member, address) = member(&[]);
+    let _server = configure(&member);
+    let link = Link::to(address);
+    let follower = follower(&[link.address], &[READ_ONLY]);
+    synchronize(&member, &follower);
+    let [first, other] = ["one", "other"].map(|page| cache(&follower, page));
+    let purge_repeatedly = |path: &str| {
+        for _ in 0..256 {
+            assert!([204, 404].contains(&member.admin.delete(path).status));
+        }
+    };
+
+    // A follower that keeps up isn't affected when later purges replace earlier ones.
+    purge_repeatedly(&other);
+    synchronize(&member, &follower);
+    member.admin.delete(&other);
+    synchronize(&member, &follower);
+    assert!(is_hit(&follower, "one"));
+
+    cache(&follower, "two");
+    link.block(Ipv4Addr::LOCALHOST.into());
+    member.admin.delete(&first);
+    purge_repeatedly(&other);
+    link.mend();
+    wait_for("the cache is cleared", || !is_hit(&follower, "two"));
+    assert!(!is_hit(&follower, "one"));
+}
+
+#[test]
+fn commands_are_listed_neither_as_sessions_nor_as_changes() {
+    let (member, _) = member(&[]);
+    let _server = configure(&member);
+    let shown = || {
+        let lists = ["/sessions", "/changes"].map(|path| member.admin.get(path).expect(200));
+        lists.map(|list| list["data"].clone())
+    };
+    let before = shown();
+
+    assert_eq!(member.admin.delete("/proxy-cache").status, 204);
+    set_health(&member, "unhealthy");
+    assert_eq!(shown(), before);
+}
+
+/// The IDs of [`TARGET`] and of its upstream.
+fn target_ids(node: &Node) -> (String, Value) {
+    let target = node.admin.get(TARGET).expect(200);
+    let id = target["id"].as_str().expect("an ID").to_owned();
+    (id, target["upstream"]["id"].clone())
+}
+
+#[test]
+fn the_manual_health_in_a_file_of_the_previous_release_reaches_followers() {
+    let (mut member, address) = member(&[]);
+    let _server = configure(&member);
+    let (target, upstream) = target_ids(&member);
+    member.kill();
+
+    let marks = json!([{"at": 1, "address": null, "healthy": false}]);
+    let saved = json!({"since": 0, "messages": {},
+        "overrides": {target: [1, {"upstream": upstream, "marks": marks}]}});
+    let disk = DiskCache::new(member.prefix().join("cache"));
+    let saving = disk.save("commands for followers", &saved);
+    troop_plugin::testing::run(saving).expect("a file");
+
+    let _member = member.restart();
+    wait_for_health(&follower(&[address], &[READ_ONLY]), "UNHEALTHY");
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn the_manual_health_in_a_database_of_the_previous_release_reaches_followers() {
+    let (database, [address]) = (PostgresServer::start(), free_ports());
+    let member = database.node(&[("cluster_listen", &address.to_string()), READ_ONLY]);
+    let _server = configure(&member);
+
+    let (target, upstream) = target_ids(&member);
+    let selector = json!({"upstream": upstream, "target": target, "address": null});
+    let command = json!({"health": {"selector": selector, "healthy": false}});
+    database.query(&format!(
+        "INSERT INTO troop_commands (number, node, command) \
+         VALUES ((extract(epoch FROM now()) * 1e6)::bigint, '{target}', '{command}')"
+    ));
+
+    let _member = member.restart();
+    wait_for_health(&follower(&[address], &[READ_ONLY]), "UNHEALTHY");
+}
+
+/// With the path of an earlier version's program in `PREVIOUS_TROOP`, the nodes start with that.
+#[test]
+fn manual_health_outlasts_a_rollout_in_which_commands_disturb_no_node() {
+    let (previous, addresses) = (previous(), free_ports::<2>());
+    let seeds = addresses.map(|address| address.to_string()).join(",");
+    let [first, second] = addresses.map(|address| {
+        let listen = address.to_string();
+        let own = [("cluster_listen", &*listen), ("cluster_seeds", &seeds)];
+        let common = [("cluster", "on"), ("cluster_secret", SECRET), READ_ONLY];
+        Node::start_program(&previous, &[&own[..], &common].concat())
+    });
+    wait_for("the cluster is ready", || {
+        crate::ready(&first) && crate::ready(&second)
+    });
+    let _server = configure(&first);
+    let follows = [("cluster_follow", &*addresses[0].to_string()), READ_ONLY];
+    let edge = Node::start_program(&previous, &follows);
+    set_health(&first, "unhealthy");
+    wait_for("the follower is ready", || crate::ready(&edge));
+    wait_for_health(&edge, "UNHEALTHY");
+
+    let mut nodes = vec![first, second, edge];
+    for step in 0..nodes.len() {
+        let upgraded = nodes.remove(step).restart_program(support::program(), &[]);
+        nodes.insert(step, upgraded);
+        for member in &nodes[..2] {
+            wait_for("the member accepts a purge", || {
+                member.admin.delete("/proxy-cache").status == 204
+            });
+        }
+        wait_for("all nodes have the rows", || {
+            nodes[0].admin.post("/cluster/barrier", json!({})).status == 200
+        });
+
+        for node in &nodes {
+            wait_for_health(node, "UNHEALTHY");
+            assert_eq!(node.proxy.get("/cached/one").status, 200);
+        }
+    }
+    wait_for_health(&follower(&addresses, &[READ_ONLY]), "UNHEALTHY");
 }
 
 #[test]

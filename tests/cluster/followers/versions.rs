@@ -8,7 +8,7 @@ use super::{KEY, WITH_KEY, WRITABLE, link, publish_with_key, wait_for_problem, w
 use crate::replicas::SECRET;
 use crate::{agree, nodes, proxies, publish, write};
 
-fn previous() -> String {
+pub(super) fn previous() -> String {
     std::env::var("PREVIOUS_TROOP").unwrap_or_else(|_| program().to_owned())
 }
 

@@ -22,6 +22,7 @@ use super::origins::{OriginLists, Origins};
 use super::{FollowerState, KnownFollower, MISSED_FOR};
 use crate::all_nodes::NodeQuery;
 use crate::context::AdminContext;
+use crate::peers::{self, Audience};
 
 /// How often a member looks for changes.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -286,9 +287,8 @@ fn take_due(
 /// Doesn't wait for the responses, so that a silent member delays no announcement to the others.
 fn send_to_cluster(context: &AdminContext, followers: &[KnownFollower]) {
     for part in followers.chunks(MAX_IN_MESSAGE) {
-        let body = serde_json::to_vec(&FollowerAnnouncement(part.to_vec())).unwrap_or_default();
-        let peers = Arc::clone(&context.peers);
-        tokio::spawn(async move { peers.ask_all(FollowerAnnouncement::NAME, &body).await });
+        let announcement = FollowerAnnouncement(part.to_vec());
+        tokio::spawn(peers::call(context, &announcement, Audience::All));
     }
 }
 

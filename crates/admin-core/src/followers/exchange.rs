@@ -1,9 +1,9 @@
 //! What a follower and its member tell each other regularly, apart from the configuration.
 //!
 //! The follower sends the last uses of credentials and routes, which would otherwise end with it,
-//! and the addresses that it finds unhealthy. It gets the commands that it lacks, such as purges of
-//! the cache, the addresses of Kubernetes pods, the time, and the number of nodes that share the
-//! limits. A member that has news tells its followers to ask at once.
+//! and the addresses that it finds unhealthy. It gets the addresses of Kubernetes pods, the
+//! time, and the number of nodes that share the limits. A member that has news tells its followers
+//! to ask at once.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,12 +13,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
-use troop_authority::replication::command_log::{
-    CommandLog, CommandPosition, CommandReader, UnreadCommands,
-};
 use troop_base::clock;
 use troop_followers::endpoints::{
     EndpointChanges, EndpointLog, EndpointPosition, FollowerEndpoints,
@@ -38,21 +36,18 @@ use crate::context::AdminContext;
 use crate::last_use;
 
 const TOPIC: &str = "exchange";
-/// The topic of the notice that a member has new commands or addresses. As a call, it has a
-/// response once the follower has executed them.
+/// The topic of the notice that a member has news.
 const NEWS_TOPIC: &str = "news";
 /// The key under which a follower saves the number of nodes, for a start without members.
 const SAVED_NODES: &str = "number of nodes";
 
 /// How often a follower asks without a reason.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// How soon it asks again after a failure, and how often it retries health overrides.
+/// How soon it asks again after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a follower that stops waits for its member.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The minimum time between two notices. Commands that come in between share the next one.
-const NEWS_INTERVAL: Duration = Duration::from_millis(100);
 /// How far a follower's clock may be off before it uses its member's time, as among members.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(500);
 /// The maximum number of uses in a report, and of those that wait on a follower.
@@ -63,7 +58,9 @@ const MAX_REPORT: usize = 512 << 10;
 
 #[derive(Serialize, Deserialize)]
 struct FollowerReport {
-    commands: CommandPosition,
+    /// Nothing reads this, but a member of 0.4.0 rejects a report without it.
+    #[serde(default)]
+    commands: Value,
     endpoints: EndpointPosition,
     uses: Vec<LastUse>,
     /// Whether the follower is about to stop on purpose.
@@ -79,7 +76,10 @@ struct FollowerReport {
 struct MemberNews {
     /// The number of members and followers that proxy.
     nodes: usize,
-    commands: UnreadCommands,
+    /// This is always empty. A follower of 0.4.0 rejects news without it, and would lose the
+    /// addresses of pods.
+    #[serde(default)]
+    commands: Value,
     endpoints: Option<EndpointChanges>,
     /// The response to [`FollowerReport::needs_health`].
     #[serde(default)]
@@ -88,7 +88,7 @@ struct MemberNews {
     time: Option<u64>,
 }
 
-/// On a member: responds to the reports of followers, and tells them about new commands.
+/// On a member: responds to the reports of followers.
 pub fn serve(context: &Arc<AdminContext>, followers: &Arc<Followers>) {
     let (weak, busy) = (
         Arc::downgrade(context),
@@ -116,39 +116,11 @@ pub fn serve(context: &Arc<AdminContext>, followers: &Arc<Followers>) {
     if !super::is_proxy(context) {
         tokio::spawn(health::follow_reports(Arc::downgrade(context)));
     }
-
-    let mut changes = CommandLog::of(&context.services).changes();
-    let followers = Arc::clone(followers);
-    tokio::spawn(async move {
-        while changes.changed().await.is_ok() {
-            announce_news(&followers);
-            sleep(NEWS_INTERVAL).await;
-        }
-    });
 }
 
 /// Makes this node's followers ask for what they lack.
 pub fn announce_news(followers: &Followers) {
     followers.notify_all(NEWS_TOPIC, &Bytes::new());
-}
-
-/// Waits at most `limit` until this node's followers have executed its recent commands. Returns the
-/// IDs of those that haven't. Older commands have reached all followers that aren't behind anyway.
-pub(super) async fn send_commands(
-    services: &Services,
-    followers: &Followers,
-    limit: Duration,
-) -> Vec<Uuid> {
-    if !CommandLog::of(services).has_changed_within(INTERVAL) {
-        return Vec::new();
-    }
-
-    let mut responses = followers.call_all(NEWS_TOPIC, &Bytes::new(), limit).await;
-    responses.retain(|(_, response)| response.is_err());
-    responses
-        .iter()
-        .map(|(follower, _)| follower.node.id)
-        .collect()
 }
 
 fn respond(context: &AdminContext, follower: &ConnectedFollower, body: &[u8]) -> Option<Bytes> {
@@ -179,7 +151,7 @@ fn respond(context: &AdminContext, follower: &ConnectedFollower, body: &[u8]) ->
     let news = MemberNews {
         unhealthy: unhealthy.unwrap_or_default(),
         nodes,
-        commands: CommandLog::of(services).unread(&report.commands),
+        commands: json!({"messages": [], "overrides": {}, "next": report.commands}),
         endpoints: EndpointLog::of(services).changes_since(report.endpoints),
         time: Some(clock::unix_millis(SystemTime::now())),
     };
@@ -242,7 +214,6 @@ pub struct MemberExchange {
     context: Weak<AdminContext>,
     link: Arc<MemberLink>,
     limits: Arc<FollowerLimits>,
-    commands: Arc<CommandReader>,
     endpoints: Arc<FollowerEndpoints>,
     uses: Arc<UnsentUses>,
     /// Starts an exchange before it is due.
@@ -265,7 +236,6 @@ impl MemberExchange {
         context: &Arc<AdminContext>,
         link: Arc<MemberLink>,
         limits: Arc<FollowerLimits>,
-        commands: CommandReader,
         endpoints: Arc<FollowerEndpoints>,
     ) -> Arc<Self> {
         let has_news = Arc::new(Notify::new());
@@ -276,7 +246,6 @@ impl MemberExchange {
             context: Arc::downgrade(context),
             link,
             limits,
-            commands: Arc::new(commands),
             endpoints,
             uses: UnsentUses::of(&context.services),
             has_news,
@@ -285,16 +254,6 @@ impl MemberExchange {
             turn: tokio::sync::Mutex::default(),
         });
 
-        let own = Arc::downgrade(&exchange);
-        exchange.link.on_call(NEWS_TOPIC, move |_| {
-            let own = own.upgrade();
-            async move {
-                match own {
-                    Some(own) if own.exchange().await => Ok(Bytes::new()),
-                    _ => Err("cannot get the member's commands".to_owned()),
-                }
-            }
-        });
         tokio::spawn(Arc::clone(&exchange).run());
         exchange
     }
@@ -304,9 +263,7 @@ impl MemberExchange {
         let (mut serving, mut was_serving) = (self.link.serving(), false);
         let mut due = Instant::now();
         loop {
-            if let Some(context) = self.context.upgrade() {
-                self.commands.apply_overrides(&context.catalog.load());
-            } else {
+            if self.context.strong_count() == 0 {
                 return;
             }
             self.endpoints.expire();
@@ -336,7 +293,8 @@ impl MemberExchange {
         let report = FollowerReport {
             unhealthy: listing.await.ok().flatten(),
             needs_health: has_targets && !self.knows_health.load(Ordering::Relaxed),
-            commands: self.commands.position(),
+            commands: json!({"log": Uuid::nil(), "version": 0, "read_at": 0, "received": {},
+                "needs_after": 0}),
             endpoints: self.endpoints.position(),
             uses: self.uses.take_some(),
             is_stopping: self.is_stopping.load(Ordering::Relaxed),
@@ -359,7 +317,7 @@ impl MemberExchange {
                 self.apply(news).await;
             }
             Err(error) => {
-                tracing::debug!(error, "cannot get the member's commands; will retry");
+                tracing::debug!(error, "cannot get the member's news; will retry");
                 self.uses.add(&report.uses);
                 return false;
             }
@@ -376,13 +334,6 @@ impl MemberExchange {
         self.endpoints.confirm(news.endpoints);
 
         health::begin_with(&context, &news.unhealthy);
-
-        // Clearing a large cache takes some time. A panic is logged.
-        let (commands, catalog) = (Arc::clone(&self.commands), context.catalog.load_full());
-        let executed = spawn_blocking(move || commands.execute(news.commands, &catalog)).await;
-        if executed.unwrap_or(false) {
-            CommandLog::of(&context.services).save().await;
-        }
 
         let disk = &context.services.disk_cache;
         if has_other_size && let Err(error) = disk.save(SAVED_NODES, &news.nodes).await {

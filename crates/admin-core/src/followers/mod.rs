@@ -8,14 +8,15 @@ pub mod origins;
 pub mod proposals;
 pub mod queries;
 pub mod quotas;
-pub(crate) mod relay;
 pub mod releases;
 pub mod wait;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use troop_catalog::{Row, row};
 use troop_followers::FollowerStatus;
 use troop_followers::configuration::kept::RETRIES_WITHIN;
@@ -25,12 +26,25 @@ use uuid::Uuid;
 use self::directory::FollowerDirectory;
 use self::origins::Origins;
 use crate::context::AdminContext;
+use crate::table::EndpointTable;
 
 /// A follower that lacks a change for this long is behind, in milliseconds.
 const USUAL_LAG: u64 = 3_000;
 /// For how long a follower that is gone is assumed to be serving, in milliseconds. It may only be
 /// cut off, but most are machines that were taken away, and never return.
 pub const MISSED_FOR: u64 = 15 * 60_000;
+/// How much longer than its followers another member is waited for.
+const MEMBER_MARGIN: Duration = Duration::from_secs(1);
+/// Limits the requests of other members that wait for this node's followers, so that a follower
+/// that hangs can't make them crowd out all others.
+static WAITING_REQUESTS: Semaphore = Semaphore::const_new(16);
+
+/// Lets other members wait for this node's followers, and ask them about a change.
+pub fn serve_members(table: &mut EndpointTable) {
+    table.serve::<proposals::CheckProposal>();
+    table.serve::<wait::WaitForFollowers>();
+    table.serve::<wait::WaitForIssued>();
+}
 
 /// How a follower is doing. The state that needs attention most comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use crate::all_nodes::NodeQuery;
 use crate::context::AdminContext;
+use crate::peers::{self, Audience};
 
 /// The keys under which the ID of the data directory and the [`OriginLists`] are saved.
 const SAVED_DATA_ID: &str = "ID of the data for followers";
@@ -84,13 +85,13 @@ impl Origins {
             let saved: OriginLists = disk.load(SAVED_LISTS).await.unwrap_or_default();
             origins.add_lists(&saved);
         }
-        let is_clustered = context.peers.cluster().is_some();
+        let is_clustered = context.cluster.is_some();
         if !is_clustered || has_configuration && origins.current().is_none() {
             origins.begin(data_id);
         }
 
         tokio::spawn(keep_saved(origins.lists.subscribe(), disk.clone()));
-        if let Some(cluster) = context.peers.cluster() {
+        if let Some(cluster) = &context.cluster {
             tokio::spawn(keep_exchanging(
                 Arc::downgrade(context),
                 cluster.readiness(),
@@ -209,10 +210,8 @@ impl Origins {
             return;
         }
 
-        let own = serde_json::to_vec(&*self.lists.borrow()).unwrap_or_default();
-        for (_, response) in context.peers.ask_all(OriginLists::NAME, &own).await {
-            let lists: Option<OriginLists> =
-                response.and_then(|body| serde_json::from_slice(&body).ok());
+        let asking = peers::call(context, &*self.lists.borrow(), Audience::All);
+        for lists in asking.await.unwrap_or_default().into_values() {
             self.add_lists(&lists.unwrap_or_default());
         }
         *exchanged_at = Some(Instant::now());

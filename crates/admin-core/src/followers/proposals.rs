@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::header::HeaderName;
+use bytes::Bytes;
+use cluster::id::NodeId;
 use futures_util::future::{OptionFuture, join};
 use schema::{EntityType, Violations};
 use serde::{Deserialize, Serialize};
@@ -16,10 +18,10 @@ use troop_followers::proposals::{self, CHECK_TIMEOUT, Proposal, Verdicts};
 use troop_model::PluginRow;
 use troop_plugin::registry;
 use troop_snapshot::instance::guards_all_requests;
-use uuid::Uuid;
 
-use super::relay::{self, CHECK};
+use super::{MEMBER_MARGIN, WAITING_REQUESTS};
 use crate::context::AdminContext;
+use crate::peers::{self, Audience, PeerRequest};
 
 /// The header with which a client makes such a change anyway.
 pub const FORCE_HEADER: HeaderName = HeaderName::from_static("x-cluster-force");
@@ -39,8 +41,8 @@ pub(super) struct NodeVerdicts {
 
 impl NodeVerdicts {
     /// Adds the verdicts of another member and its followers.
-    fn add_response(&mut self, member: Uuid, response: &[u8]) {
-        if let Ok(verdicts) = serde_json::from_slice::<Self>(response) {
+    fn add_response(&mut self, member: NodeId, response: Option<Self>) {
+        if let Some(verdicts) = response {
             self.members.merge(verdicts.members);
             self.followers.merge(verdicts.followers);
         } else {
@@ -71,6 +73,38 @@ impl NodeVerdicts {
     }
 }
 
+/// Asks a member for its verdict and those of its followers about an encoded [`Proposal`].
+pub(super) struct CheckProposal(Bytes);
+
+impl PeerRequest for CheckProposal {
+    /// A member that can't check the change must not decline, as it would count as unreachable.
+    type Reply = Option<NodeVerdicts>;
+    const USES_DATABASE: bool = true;
+
+    fn topic() -> String {
+        "followers.check".to_owned()
+    }
+
+    fn timeout(&self) -> Duration {
+        CHECK_TIMEOUT + MEMBER_MARGIN
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        self.0.to_vec()
+    }
+
+    fn decode(body: Vec<u8>) -> Option<Self> {
+        Some(Self(body.into()))
+    }
+
+    async fn handle(self, context: Arc<AdminContext>) -> Option<Self::Reply> {
+        match (WAITING_REQUESTS.try_acquire(), Proposal::decode(&self.0)) {
+            (Ok(_permit), Ok(proposal)) => Some(Some(ask_here(&context, &proposal).await)),
+            _ => Some(None),
+        }
+    }
+}
+
 /// Fails if connected nodes couldn't run the change. If it is invalid, its authority will say so.
 pub async fn check(
     context: &AdminContext,
@@ -92,7 +126,7 @@ pub async fn check(
     if planned.as_ref().is_err_and(WriteError::may_be_outdated) {
         // The authority would accept the change once this node has those of the others. It also
         // reports if they can't be fetched.
-        let _ = join(context.authority.catch_up(), context.peers.catch_up()).await;
+        let _ = join(context.authority.catch_up(), context.consistency.catch_up()).await;
         planned = plan().await;
     }
     let Ok(proposal) = planned else {
@@ -106,11 +140,11 @@ pub async fn check(
 }
 
 async fn has_other_nodes(context: &AdminContext) -> bool {
-    if let Some(database) = context.peers.database() {
+    if let Some(database) = &context.database {
         database.peers().discover().await;
     }
 
-    let overview = context.peers.cluster().map(|it| it.latest_overview());
+    let overview = context.cluster.as_ref().map(|it| it.latest_overview());
     let overview = OptionFuture::from(overview).await.flatten();
     let followers = context.running.followers();
     overview.is_some_and(|overview| overview.status.members.len() > 1)
@@ -126,17 +160,16 @@ async fn ask_all(context: &AdminContext, proposal: &Proposal) -> Result<NodeVerd
         return Ok(ask_here(context, proposal).await);
     }
 
-    let encoded = proposal.encode();
-    let others = relay::ask(context, CHECK, &encoded, CHECK_TIMEOUT, &[]);
+    let others = peers::call(context, &CheckProposal(proposal.encode()), Audience::All);
     let (mut all, others) = join(ask_here(context, proposal), others).await;
-    for (member, response) in others? {
-        all.add_response(member, &response);
+    for (member, response) in others.map_err(WriteError::unavailable)? {
+        all.add_response(member, response.flatten());
     }
     Ok(all)
 }
 
 /// Asks this member and its followers.
-pub(super) async fn ask_here(context: &AdminContext, proposal: &Proposal) -> NodeVerdicts {
+async fn ask_here(context: &AdminContext, proposal: &Proposal) -> NodeVerdicts {
     let own = async {
         let mut own = Verdicts::default();
         // A node that proxies nothing needs neither secrets nor plugins.
@@ -304,10 +337,11 @@ mod tests {
 
     #[test]
     fn a_response_that_cannot_be_read_is_an_objection() {
-        for response in ["", "{}", "not JSON"] {
+        for response in ["", "{}", "null", "not JSON"] {
             let mut all = NodeVerdicts::default();
             all.members.add("this node", Ok(()));
-            all.add_response(Uuid::nil(), response.as_bytes());
+            let reply = serde_json::from_str::<<CheckProposal as PeerRequest>::Reply>(response);
+            all.add_response(NodeId(1), reply.ok().flatten());
             assert!(all.decide().is_err(), "{response}");
         }
     }

@@ -4,26 +4,26 @@
 //! questions however many others there are, and a member sends one response for all of its own.
 
 use std::collections::HashSet;
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::MAX_QUERY_RESPONSE;
+use cluster::{MAX_QUERY_RESPONSE, QueryHandler};
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use troop_followers::{CallError, ConnectedFollower, MemberLink};
+use uuid::Uuid;
 
 use super::directory::FollowerDirectory;
-use crate::all_nodes::{NodeLabel, NodeQuery, QueryEntry, ask_members};
+use crate::all_nodes::{self, NodeLabel, NodeQuery};
 use crate::context::AdminContext;
+use crate::peers::{self, Audience, PeerRequest, RequestEntry, RequestHandler, in_background};
 
 /// The topic between a member and a follower. The body is the query's name, a line break and JSON.
 const TOPIC: &str = "query";
-/// Between members, this and a query's name is the topic that asks for the responses of followers.
-pub(crate) const RELAY_PREFIX: &str = "followers/";
 /// How long followers are waited for. Members wait 2 s for each other, which includes this.
 const TIMEOUT: Duration = Duration::from_millis(1_200);
 /// How long a follower is waited for while it has missed its last query.
@@ -44,48 +44,96 @@ pub struct FollowerResponses<R> {
 struct SlowFollowers(Mutex<HashSet<u64>>);
 
 /// A follower, and its response if that has arrived in time.
-pub(crate) type EncodedResponse = (NodeLabel, Option<Bytes>);
+type EncodedResponse = (NodeLabel, Option<Bytes>);
 
-/// The [`FollowerResponses`] of each member in JSON, and the names of followers that are missing
-/// as their whole member is.
-pub(crate) async fn ask_all(
-    context: &AdminContext,
-    entry: QueryEntry,
-    body: &[u8],
-) -> (Vec<Vec<u8>>, Vec<String>) {
-    // All members are asked, as one may have a new follower that it hasn't announced yet.
-    let topic = format!("{RELAY_PREFIX}{}", entry.name);
-    let asking = ask_members(context, entry, &topic, body);
-    let (own, others) = join(ask_own(context, entry, body), asking).await;
-
-    let with_followers = FollowerDirectory::of(&context.services).members();
-    let has_followers = |id: &str| id.parse().is_ok_and(|id| with_followers.contains(&id));
-
-    let (mut responses, mut missing) = (Vec::from_iter(own), Vec::new());
-    for (member, response) in others {
-        match response {
-            Some(response) => responses.push(response),
-            None if has_followers(&member.id) => {
-                missing.push(format!("the followers of {}", member.name));
-            }
-            None => {}
-        }
-    }
-    (responses, missing)
+/// Makes a member ask its own followers a query.
+pub(crate) struct AskFollowers<Q> {
+    body: Vec<u8>,
+    query: PhantomData<fn() -> Q>,
 }
 
-/// The [`FollowerResponses`] of this node's followers in JSON, if it accepts any.
-pub(crate) async fn ask_own(
+impl<Q: NodeQuery> PeerRequest for AskFollowers<Q> {
+    type Reply = FollowerResponses<Q::Response>;
+    const USES_DATABASE: bool = Q::REACHES_DATABASE_NODES;
+
+    fn topic() -> String {
+        format!("followers/{}", Q::NAME)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        self.body.clone()
+    }
+
+    fn decode(body: Vec<u8>) -> Option<Self> {
+        let query = PhantomData;
+        Some(Self { body, query })
+    }
+
+    async fn handle(self, context: Arc<AdminContext>) -> Option<Self::Reply> {
+        ask_own::<Q>(&context, self.body).await
+    }
+}
+
+/// Asks the followers of all members.
+pub(crate) fn ask_all<'a, Q: NodeQuery>(
+    context: &'a AdminContext,
+    query: &Q,
+) -> impl Future<Output = FollowerResponses<Q::Response>> + use<'a, Q> {
+    // All members are asked, as one may have a new follower that it hasn't announced yet.
+    let request = AskFollowers::<Q> {
+        body: query.encode(),
+        query: PhantomData,
+    };
+    let others = peers::call(context, &request, Audience::All);
+
+    async move {
+        let (own, replies) = join(ask_own::<Q>(context, request.body), others).await;
+        let mut all = own.unwrap_or(FollowerResponses {
+            responses: Vec::new(),
+            missing: Vec::new(),
+        });
+
+        let mut responded = HashSet::new();
+        for (member, reply) in replies.unwrap_or_default() {
+            if let Some(group) = reply {
+                all.responses.extend(group.responses);
+                all.missing.extend(group.missing);
+                responded.insert(member);
+            }
+        }
+
+        if Q::REACHES_DATABASE_NODES || context.peers.can_be_asked() {
+            let with_followers = FollowerDirectory::of(&context.services).members();
+            for member in context.peers.nodes().await.unwrap_or_default() {
+                let id = Uuid::from_u128(member.0);
+                if with_followers.contains(&id) && !responded.contains(&member) {
+                    let name = all_nodes::label(context, member).await.name;
+                    all.missing.push(format!("the followers of {name}"));
+                }
+            }
+        }
+
+        shorten(&mut all.missing);
+        all
+    }
+}
+
+/// Asks this node's followers an encoded query. Returns `None` if the node accepts none.
+pub(crate) async fn ask_own<Q: NodeQuery>(
     context: &AdminContext,
-    entry: QueryEntry,
-    body: &[u8],
-) -> Option<Vec<u8>> {
+    body: Vec<u8>,
+) -> Option<FollowerResponses<Q::Response>> {
+    let responses = collect(context, Q::NAME, &body).await?;
+    in_background(move || combine::<Q>(&body, responses)).await?
+}
+
+async fn collect(context: &AdminContext, name: &str, body: &[u8]) -> Option<Vec<EncodedResponse>> {
     let followers = context.running.followers()?.connected();
     let slow = context.services.shared.get(SlowFollowers::default);
     let connected: HashSet<u64> = followers.iter().map(|follower| follower.number).collect();
     slow.0.lock().retain(|number| connected.contains(number));
 
-    let question = question(entry.name, body);
+    let question = Bytes::from([name.as_bytes(), b"\n", body].concat());
     let (mut labels, mut asking) = (Vec::new(), Vec::new());
     for follower in &followers {
         labels.push(NodeLabel {
@@ -95,15 +143,7 @@ pub(crate) async fn ask_own(
         asking.push(ask_one(follower, question.clone(), &slow));
     }
     let responses = join_all(asking).await;
-    let responses = Vec::from_iter(labels.into_iter().zip(responses));
-
-    let body = body.to_vec();
-    let combining = spawn_blocking(move || (entry.combine)(&body, responses));
-    combining.await.ok().flatten()
-}
-
-fn question(name: &str, body: &[u8]) -> Bytes {
-    [name.as_bytes(), b"\n", body].concat().into()
+    Some(labels.into_iter().zip(responses).collect())
 }
 
 /// A follower that hangs only delays one query. It is waited for again once it has responded.
@@ -135,8 +175,11 @@ async fn ask_one(
     response.filter(|response| response.len() <= MAX_QUERY_RESPONSE)
 }
 
-/// Reads and combines the responses of followers, and encodes them as [`FollowerResponses`].
-pub(crate) fn combine<Q: NodeQuery>(body: &[u8], sent: Vec<EncodedResponse>) -> Option<Vec<u8>> {
+/// Reads and combines the responses of followers.
+fn combine<Q: NodeQuery>(
+    body: &[u8],
+    sent: Vec<EncodedResponse>,
+) -> Option<FollowerResponses<Q::Response>> {
     let query: Q = serde_json::from_slice(body).ok()?;
     let mut all = FollowerResponses {
         responses: Vec::new(),
@@ -154,7 +197,7 @@ pub(crate) fn combine<Q: NodeQuery>(body: &[u8], sent: Vec<EncodedResponse>) -> 
     loop {
         let encoded = serde_json::to_vec(&all).ok()?;
         if encoded.len() <= MAX_QUERY_RESPONSE || all.responses.is_empty() {
-            return Some(encoded);
+            return Some(all);
         }
         let dropped = all.responses.split_off(all.responses.len() / 2);
         all.missing
@@ -163,45 +206,30 @@ pub(crate) fn combine<Q: NodeQuery>(body: &[u8], sent: Vec<EncodedResponse>) -> 
 }
 
 /// Names the first followers, and counts the others.
-pub(crate) fn shorten(missing: &mut Vec<String>) {
+fn shorten(missing: &mut Vec<String>) {
     if missing.len() > MAX_NAMED + 1 {
         let others = missing.split_off(MAX_NAMED).len();
         missing.push(format!("{others} other followers"));
     }
 }
 
-/// Sends a command to this node's followers, without waiting for them.
-pub fn tell_own<Q: NodeQuery>(context: &AdminContext, command: &Q) {
-    if let Some(followers) = context.running.followers()
-        && command.reaches_followers()
-        && let Ok(body) = serde_json::to_vec(command)
-    {
-        followers.notify_all(TOPIC, &question(Q::NAME, &body));
-    }
-}
-
 /// On a follower: responds to the member's queries from now on.
-pub fn serve(link: &MemberLink, context: &Arc<AdminContext>, queries: &[QueryEntry]) {
-    let (context, queries) = (Arc::downgrade(context), Arc::<[QueryEntry]>::from(queries));
-    let start = move |question: Bytes| {
-        let (context, queries) = (context.clone(), Arc::clone(&queries));
-        spawn_blocking(move || {
-            let end_of_name = question.iter().position(|byte| *byte == b'\n')?;
-            let (name, body) = (&question[..end_of_name], &question[end_of_name + 1..]);
-            let entry = queries.iter().find(|entry| entry.name.as_bytes() == name)?;
-            (entry.respond)(body, &*context.upgrade()?)
-        })
-    };
-
-    let start_command = start.clone();
-    link.on_notice(TOPIC, move |question| drop(start_command(question)));
+pub fn serve(link: &MemberLink, context: &Arc<AdminContext>, queries: &[RequestEntry]) {
+    let handler = RequestHandler::new(context, queries);
     link.on_call(TOPIC, move |question| {
-        let responding = start(question);
+        let handler = Arc::clone(&handler);
         async move {
-            let response = responding.await.ok().flatten().map(Bytes::from);
+            let response = respond(&handler, &question).await;
             response.ok_or_else(|| "this node can't respond to the query".to_owned())
         }
     });
+}
+
+async fn respond(handler: &RequestHandler, question: &[u8]) -> Option<Bytes> {
+    let end_of_name = question.iter().position(|byte| *byte == b'\n')?;
+    let name = std::str::from_utf8(&question[..end_of_name]).ok()?;
+    let response = handler.respond(name, &question[end_of_name + 1..]).await;
+    response.map(Bytes::from)
 }
 
 #[cfg(test)]

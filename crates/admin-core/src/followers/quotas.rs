@@ -14,6 +14,7 @@ use troop_followers::limits::messages::UsedQuota;
 use super::{KnownFollower, exchange, is_proxy};
 use crate::all_nodes::NodeQuery;
 use crate::context::AdminContext;
+use crate::peers::{self, Audience};
 
 /// How often a member sends one notice with counts.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -117,7 +118,6 @@ pub async fn finish(context: Arc<AdminContext>) {
 
 async fn tell_members(context: Arc<AdminContext>, quotas: Vec<UsedQuota>) {
     if !quotas.is_empty() {
-        let body = serde_json::to_vec(&QuotaAnnouncement(quotas)).unwrap_or_default();
-        context.peers.ask_all(QuotaAnnouncement::NAME, &body).await;
+        let _ = peers::call(&context, &QuotaAnnouncement(quotas), Audience::All).await;
     }
 }

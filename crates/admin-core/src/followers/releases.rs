@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use troop_runtime::services::releases::{ReleaseDecision, ReleaseId, Releases};
 
-use super::queries::{FollowerResponses, ask_own};
-use crate::all_nodes::{NodeQuery, QueryEntry};
+use super::queries::ask_own;
+use crate::all_nodes::NodeQuery;
 use crate::context::AdminContext;
 
 /// How often a member asks its followers while a release can be rolled back.
@@ -53,9 +53,7 @@ async fn exchange(context: &AdminContext) -> Option<()> {
     }
 
     let query = serde_json::to_vec(&RollbackQuery(decisions)).ok()?;
-    let body = ask_own(context, QueryEntry::of::<RollbackQuery>(), &query).await?;
-    let followers: FollowerResponses<<RollbackQuery as NodeQuery>::Response> =
-        serde_json::from_slice(&body).ok()?;
+    let followers = ask_own::<RollbackQuery>(context, query).await?;
 
     // A follower may end a release, but only an operator may resume one.
     let reported = followers.responses.into_iter().flat_map(|(_, own)| own);

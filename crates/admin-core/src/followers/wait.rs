@@ -6,23 +6,84 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use cluster::id::NodeId;
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::join;
 use tokio::time::{sleep, timeout};
 use troop_plugin::Services;
 use troop_runtime::services::entities::{EntityChange, EntityFuture, EntityWriter};
 use uuid::Uuid;
 
 use super::directory::FollowerDirectory;
-use super::relay::{self, MAX_WAIT, WAIT, WAIT_FOR_ISSUED};
+use super::{MEMBER_MARGIN, WAITING_REQUESTS};
 use crate::context::AdminContext;
+use crate::peers::{self, Audience, PeerRequest};
 
 /// Followers get this long even if the members have used up the client's timeout.
 const MIN_WAIT: Duration = Duration::from_millis(250);
+/// The longest wait in one request to a member, which has ten seconds for any request.
+const MAX_WAIT: Duration = Duration::from_secs(5);
 /// How often the announcements of other members are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a token or a session waits for followers before its client gets it. Members wait as
 /// long for each other.
-pub(super) const ISSUED_TIMEOUT: Duration = Duration::from_millis(500);
+const ISSUED_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Asks a member to wait at most this long until its followers have its configuration.
+pub(super) struct WaitForFollowers(Duration);
+
+impl PeerRequest for WaitForFollowers {
+    /// The IDs of the followers that are still behind.
+    type Reply = Vec<Uuid>;
+    const USES_DATABASE: bool = true;
+
+    fn topic() -> String {
+        "followers.wait".to_owned()
+    }
+
+    fn timeout(&self) -> Duration {
+        self.0 + MEMBER_MARGIN
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        self.0.as_micros().div_ceil(1_000).to_string().into_bytes()
+    }
+
+    fn decode(body: Vec<u8>) -> Option<Self> {
+        let limit = Duration::from_millis(serde_json::from_slice(&body).ok()?);
+        Some(Self(limit.min(MAX_WAIT)))
+    }
+
+    async fn handle(self, context: Arc<AdminContext>) -> Option<Vec<Uuid>> {
+        let _permit = WAITING_REQUESTS.try_acquire().ok()?;
+        Some(own_behind(&context, self.0).await)
+    }
+}
+
+/// Asks a member to respond once its followers have what plugins have stored, or lag.
+pub(super) struct WaitForIssued;
+
+impl PeerRequest for WaitForIssued {
+    type Reply = ();
+    /// Each node would store its reply in the database, which is too much work for each login.
+    const USES_DATABASE: bool = false;
+
+    fn topic() -> String {
+        "followers.issued".to_owned()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn decode(_: Vec<u8>) -> Option<Self> {
+        Some(Self)
+    }
+
+    async fn handle(self, context: Arc<AdminContext>) -> Option<()> {
+        let followers = context.running.followers()?;
+        followers.wait_unless_lagging(ISSUED_TIMEOUT).await;
+        Some(())
+    }
+}
 
 /// Stores what plugins issue to clients, and then waits until followers have it too.
 pub struct WaitingWriter {
@@ -54,10 +115,8 @@ impl EntityWriter for WaitingWriter {
 
             let context = self.context.0.get().and_then(Weak::upgrade);
             if let Some(context) = context.filter(|context| super::may_exist(context)) {
-                let own = context.running.followers();
-                let own = own.map(|own| own.wait_unless_lagging(ISSUED_TIMEOUT));
-                let others = relay::ask(&context, WAIT_FOR_ISSUED, &[], ISSUED_TIMEOUT, &[]);
-                let waiting = join(OptionFuture::from(own), others);
+                let others = peers::call(&context, &WaitForIssued, Audience::All);
+                let waiting = join(WaitForIssued.handle(context), others);
                 if timeout(ISSUED_TIMEOUT, waiting).await.is_err() {
                     tracing::debug!("not all followers have confirmed a plugin's change in time");
                 }
@@ -91,32 +150,28 @@ pub async fn behind(context: &AdminContext, lagging: &[NodeId], deadline: Instan
     }
 }
 
-/// Waits at most `limit` until this node's followers have its configuration and its commands.
-/// Returns the IDs of those that don't.
-pub(super) async fn own_behind(context: &AdminContext, limit: Duration) -> Vec<Uuid> {
-    let Some(followers) = context.running.followers() else {
-        return Vec::new();
-    };
-
-    let commands = super::exchange::send_commands(&context.services, followers, limit);
-    let (mut behind, without_commands) = join(followers.wait_until_current(limit), commands).await;
-    behind.extend(without_commands);
-    behind
+/// Waits at most `limit` until this node's followers have its configuration. Returns the IDs of
+/// those that don't.
+async fn own_behind(context: &AdminContext, limit: Duration) -> Vec<Uuid> {
+    match context.running.followers() {
+        Some(followers) => followers.wait_until_current(limit).await,
+        None => Vec::new(),
+    }
 }
 
 async fn wait_once(context: &AdminContext, lagging: &[NodeId], end: Instant) -> BTreeSet<Uuid> {
     let limit = end.saturating_duration_since(Instant::now());
     let turned_away = super::serving_own_copy(context);
-    let query = limit.as_micros().div_ceil(1_000).to_string();
-    let others = relay::ask(context, WAIT, query.as_bytes(), limit, lagging);
+    let audience = Audience::AllExcept(lagging.to_vec());
+    let others = peers::call(context, &WaitForFollowers(limit), audience);
     let (own, others) = join(own_behind(context, limit), others).await;
 
     let mut behind: BTreeSet<Uuid> = own.into_iter().collect();
     let mut responded = HashSet::from([context.node.id]);
     for (member, response) in others.unwrap_or_default() {
-        if let Ok(ids) = serde_json::from_slice::<Vec<Uuid>>(&response) {
+        if let Some(ids) = response {
             behind.extend(ids);
-            responded.insert(member);
+            responded.insert(Uuid::from_u128(member.0));
         }
     }
 

@@ -1,68 +1,66 @@
-//! The other nodes of the gateway, however they are reached.
+//! Requests to the other members: those of a cluster, or the nodes that share a PostgreSQL
+//! database.
+//!
+//! [`call`] sends a typed [`PeerRequest`] through the node's transport, which implements [`Peers`].
+//! A request only reaches the members that are connected, and nothing about it is kept. What every
+//! node must get sooner or later is one of the [`commands`](crate::commands).
 
 pub mod database;
 pub mod replicated;
 
-use std::sync::Arc;
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use actix_web::http::Method;
-use actix_web::http::header::HeaderMap;
 use async_trait::async_trait;
-use cluster::engine::RecordStatus;
 use cluster::id::NodeId;
-use cluster::{NodeStopped, Overview};
-use schema::EntitySchema;
-use serde_json::Value;
-use troop_authority::replication::Replication;
-use troop_authority::replication::command_log::CommandLog;
-use troop_authority::{WriteConcern, WriteReceipt};
-use troop_catalog::history::ChangedRow;
-use troop_catalog::{Catalog, Row, RowKey, WriteError, row};
-use troop_plugin::endpoint::EndpointResponse;
-use troop_plugin::{Descriptor, Services};
-use troop_routing::balancer::upstream_health::TargetSelector;
-use troop_store::postgres::CommandTable;
-use uuid::Uuid;
+use cluster::{Overview, QueryHandler};
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::{JoinHandle, spawn_blocking};
+use troop_store::postgres::PostgresError;
 
-use crate::all_nodes::{NodeLabel, QueryEntry};
 use crate::context::AdminContext;
-use crate::log_levels::LogLevelChange;
-use crate::response::AdminResponse;
 
-/// The other nodes. The default methods are those of a node that has none.
+/// How long a caller waits for other members, unless its request needs more time.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
+/// Larger messages are decoded on a blocking thread, as they would keep other clients waiting.
+const MAX_INLINE: usize = 4 << 10;
+
+/// The transport to the other members. The default methods are those of a node that has none.
 #[async_trait]
 pub trait Peers: Send + Sync {
-    /// From now on, executes the commands of other nodes and responds to their queries.
-    fn serve(&self, _context: &Arc<AdminContext>, _queries: &[QueryEntry]) {}
+    /// The other members, including those that are unreachable. `None` if they aren't known.
+    async fn nodes(&self) -> Option<BTreeSet<NodeId>> {
+        Some(BTreeSet::new())
+    }
 
-    /// For `/cluster`, and for the steps of joining a cluster. Other code uses the methods below.
-    fn cluster(&self) -> Option<&Arc<Replication>> {
+    /// Returns the responses that arrive in time. Handlers use the typed [`call`].
+    async fn call(&self, _request: EncodedRequest) -> Result<EncodedReplies, PostgresError> {
+        Ok(BTreeMap::new())
+    }
+
+    /// From now on, responds to the requests of other members.
+    fn serve(&self, _context: &Arc<AdminContext>, _requests: &[RequestEntry]) {}
+
+    /// The name of a member, if the transport knows it.
+    async fn name_of(&self, _node: NodeId) -> Option<String> {
         None
     }
 
-    /// How to reach the nodes that share a PostgreSQL database with this one.
-    fn database(&self) -> Option<&Arc<CommandTable>> {
-        None
-    }
-
-    // Who they are
-
-    /// The state of all nodes about a second ago, if they report it to each other.
+    /// The state of all members about a second ago, if they report it to each other.
     fn overview(&self) -> Option<Arc<Overview>> {
         None
     }
 
-    /// This node, if others know it.
-    async fn own_label(&self) -> Option<NodeLabel> {
-        None
+    /// Whether all kinds of requests reach the other members.
+    fn can_be_asked(&self) -> bool {
+        false
     }
 
-    /// The name of the node with this ID, if nodes know each other.
-    async fn name_of(&self, _id: &str) -> Option<String> {
-        None
-    }
-
-    /// A label for nodes that may exist, but can't be asked.
+    /// A label for nodes that may exist, but that most requests don't reach.
     fn unknown_nodes(&self) -> Option<String> {
         None
     }
@@ -70,121 +68,6 @@ pub trait Peers: Send + Sync {
     /// Whether such nodes have been heard from.
     fn has_unknown_nodes(&self) -> bool {
         false
-    }
-
-    // Queries. Handlers use the typed functions in `all_nodes`.
-
-    /// Whether queries reach other nodes.
-    fn can_be_asked(&self) -> bool {
-        false
-    }
-
-    /// All other nodes, each with its response if that has arrived in time.
-    async fn ask_all(&self, _topic: &str, _body: &[u8]) -> Vec<(NodeLabel, Option<Vec<u8>>)> {
-        Vec::new()
-    }
-
-    async fn ask(&self, _node: NodeId, _topic: &str, _body: &[u8]) -> Option<Vec<u8>> {
-        None
-    }
-
-    // Commands
-
-    /// Delivers a plugin's message to all nodes, including this one.
-    async fn send_message(
-        &self,
-        services: &Arc<Services>,
-        plugin: &'static Descriptor,
-        message: Option<String>,
-        _concern: WriteConcern,
-    ) -> Result<Option<WriteReceipt>, EndpointResponse> {
-        receive(services, plugin, message).await?;
-        CommandLog::of(services).save().await;
-        Ok(None)
-    }
-
-    /// Passes on the health of a target, which was set on this node.
-    async fn share_health(
-        &self,
-        _selector: TargetSelector,
-        _healthy: bool,
-        _concern: WriteConcern,
-    ) -> Result<Option<WriteReceipt>, WriteError> {
-        Ok(None)
-    }
-
-    /// Passes on a log level to the nodes that can't be asked to change it.
-    async fn share_log_level(&self, _change: LogLevelChange) -> Result<(), WriteError> {
-        Ok(())
-    }
-
-    // Their changes of the configuration
-
-    /// Whether nodes accept changes independently of each other, and merge them later.
-    fn merges_changes(&self) -> bool {
-        false
-    }
-
-    /// False while this node waits for the configuration of the others.
-    fn is_synchronized(&self) -> bool {
-        true
-    }
-
-    /// Waits for the change that a client wants to read, and returns how many nodes must apply its
-    /// own. See [`consistency`](crate::consistency).
-    async fn before_request(
-        &self,
-        _method: &Method,
-        _headers: &HeaderMap,
-    ) -> Result<WriteConcern, AdminResponse> {
-        Ok(WriteConcern::default())
-    }
-
-    /// Fails if a change of this many entities is too large to be sent.
-    fn check_size(&self, _entities: usize) -> Result<(), WriteError> {
-        Ok(())
-    }
-
-    /// Waits for changes that only other nodes have. Returns whether any may have arrived.
-    async fn catch_up(&self) -> Result<bool, WriteError> {
-        Ok(false)
-    }
-
-    /// Fails if an unreachable node may have one of these entities, which this node lacks.
-    async fn require_absent(
-        &self,
-        _missing: &[(&'static EntitySchema, RowKey)],
-    ) -> Result<(), WriteError> {
-        Ok(())
-    }
-
-    /// The records that are part of a conflict between nodes.
-    async fn conflicts(&self) -> Result<Vec<RecordStatus>, NodeStopped> {
-        Ok(Vec::new())
-    }
-
-    /// The conflict that an entity's own endpoint shows.
-    async fn conflict_of(&self, _row: &Row) -> Option<Value> {
-        None
-    }
-
-    /// Whether an entity is stored, but not in effect because of a conflict.
-    async fn is_inactive(
-        &self,
-        _entity: &'static EntitySchema,
-        _id: Uuid,
-    ) -> Result<bool, WriteError> {
-        Ok(false)
-    }
-
-    /// The inactive entities that a change lets take effect.
-    async fn activated(
-        &self,
-        _before: &Catalog,
-        _after: &Catalog,
-        _changed: &[ChangedRow],
-    ) -> Result<Vec<Row>, WriteError> {
-        Ok(Vec::new())
     }
 }
 
@@ -202,38 +85,155 @@ impl Peers for PeersOfFollower {
     }
 }
 
-/// Delivers a plugin's message to this node.
-async fn receive(
-    services: &Arc<Services>,
-    plugin: &'static Descriptor,
-    message: Option<String>,
-) -> Result<(), EndpointResponse> {
-    let services = Arc::clone(services);
-    // may take some time, such as for freeing much memory
-    let received =
-        tokio::task::spawn_blocking(move || deliver(&services, plugin, message.as_deref())).await;
-    received.map_err(|error| {
-        tracing::error!(%error, plugin = plugin.name, "plugin panicked while receiving a message");
-        EndpointResponse::message(500, "An unexpected error occurred")
-    })
+/// Something that one member asks others. Most implement this by being a
+/// [`NodeQuery`](crate::all_nodes::NodeQuery).
+pub trait PeerRequest: Sized + Send + 'static {
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
+    /// Whether the nodes that share a PostgreSQL database are asked too. Their replies are written
+    /// to a table unencrypted, so this only suits rare requests whose replies have no secrets.
+    const USES_DATABASE: bool;
+
+    /// Identifies the request in messages. A node declines the topics that it doesn't know.
+    fn topic() -> String;
+
+    fn timeout(&self) -> Duration {
+        TIMEOUT
+    }
+
+    fn encode(&self) -> Vec<u8>;
+
+    fn decode(body: Vec<u8>) -> Option<Self>;
+
+    /// Runs on the member that is asked. `None` declines the request.
+    fn handle(self, context: Arc<AdminContext>)
+    -> impl Future<Output = Option<Self::Reply>> + Send;
 }
 
-/// Gives a message to the plugin on this node, and on its followers. This blocks.
-fn deliver(services: &Services, plugin: &Descriptor, message: Option<&str>) {
-    let (log, sender) = (CommandLog::of(services), services.node.id.to_string());
-    log.receive(services, plugin, &sender, |sent| {
-        sent.with(message, row::now())
-    });
+/// The members that get a request, if they are connected.
+pub enum Audience {
+    All,
+    AllExcept(Vec<NodeId>),
+    Only(NodeId),
 }
 
-/// Passes the health of a target on to this node's followers. In a cluster, its record does that.
-pub fn share_health_with_followers(context: &AdminContext, target: &TargetSelector, healthy: bool) {
-    if context.peers.cluster().is_none() {
-        let log = CommandLog::of(&context.services);
-        log.add_override(target, healthy, row::now(), &context.catalog.load());
+impl Audience {
+    fn includes(&self, node: NodeId) -> bool {
+        match self {
+            Self::All => true,
+            Self::AllExcept(skipped) => !skipped.contains(&node),
+            Self::Only(chosen) => *chosen == node,
+        }
     }
 }
 
-fn rejection(error: WriteError) -> EndpointResponse {
-    EndpointResponse::json(error.status(), error.body())
+/// A [`PeerRequest`] as a transport gets it.
+pub struct EncodedRequest {
+    topic: String,
+    body: Vec<u8>,
+    timeout: Duration,
+    audience: Audience,
+    uses_database: bool,
+}
+
+pub type EncodedReplies = BTreeMap<NodeId, Vec<u8>>;
+
+/// The members that have responded in time. A reply is `None` if it can't be read.
+pub type Replies<T> = BTreeMap<NodeId, Option<T>>;
+
+/// Sends a request to other members, and waits for their replies until its timeout. It only fails
+/// if the request can't be sent because the database is unavailable.
+pub fn call<R: PeerRequest>(
+    context: &AdminContext,
+    request: &R,
+    audience: Audience,
+) -> impl Future<Output = Result<Replies<R::Reply>, PostgresError>> + Send + use<R> {
+    let peers = Arc::clone(&context.peers);
+    let request = EncodedRequest {
+        topic: R::topic(),
+        body: request.encode(),
+        timeout: request.timeout(),
+        audience,
+        uses_database: R::USES_DATABASE,
+    };
+
+    async move {
+        let mut replies = BTreeMap::new();
+        for (node, body) in peers.call(request).await? {
+            let reply = decode_with(body, |body| serde_json::from_slice(&body).ok());
+            replies.insert(node, reply.await);
+        }
+        Ok(replies)
+    }
+}
+
+/// A kind of request that this node responds to.
+#[derive(Clone)]
+pub struct RequestEntry {
+    topic: String,
+    respond: RespondToRequest,
+}
+
+type RespondToRequest = fn(Arc<AdminContext>, Vec<u8>) -> BoxFuture<'static, Option<Vec<u8>>>;
+
+impl RequestEntry {
+    pub fn of<R: PeerRequest>() -> Self {
+        Self {
+            topic: R::topic(),
+            respond: |context, body| Box::pin(respond::<R>(context, body)),
+        }
+    }
+}
+
+async fn respond<R: PeerRequest>(context: Arc<AdminContext>, body: Vec<u8>) -> Option<Vec<u8>> {
+    let request = decode_with(body, R::decode).await?;
+    let reply = request.handle(context).await?;
+    in_background(move || serde_json::to_vec(&reply).ok()).await?
+}
+
+/// Responds to the requests of other nodes, whichever connection they arrive on.
+pub(crate) struct RequestHandler {
+    context: Weak<AdminContext>,
+    by_topic: HashMap<String, RespondToRequest>,
+}
+
+impl RequestHandler {
+    pub fn new(context: &Arc<AdminContext>, requests: &[RequestEntry]) -> Arc<Self> {
+        let requests = requests.iter().cloned();
+        Arc::new(Self {
+            context: Arc::downgrade(context),
+            by_topic: requests.map(|entry| (entry.topic, entry.respond)).collect(),
+        })
+    }
+}
+
+#[async_trait]
+impl QueryHandler for RequestHandler {
+    async fn respond(&self, topic: &str, body: &[u8]) -> Option<Vec<u8>> {
+        let respond = self.by_topic.get(topic)?;
+        respond(self.context.upgrade()?, body.to_vec()).await
+    }
+}
+
+async fn decode_with<T: Send + 'static>(
+    body: Vec<u8>,
+    decode: fn(Vec<u8>) -> Option<T>,
+) -> Option<T> {
+    if body.len() <= MAX_INLINE {
+        return decode(body);
+    }
+    in_background(move || decode(body)).await?
+}
+
+/// Starts `work` on a blocking thread. The result is `None` if it panics. Work and result are
+/// boxed, or Tokio's code for a task would be compiled again for each request.
+pub(crate) fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Option<T>> + Send {
+    type Outcome = Box<dyn Any + Send>;
+    fn start(work: Box<dyn FnOnce() -> Outcome + Send>) -> JoinHandle<Outcome> {
+        spawn_blocking(work)
+    }
+
+    let running = start(Box::new(move || -> Outcome { Box::new(work()) }));
+    async move { Some(*running.await.ok()?.downcast::<T>().ok()?) }
 }

@@ -13,8 +13,8 @@ use schema::{EntitySchema, Object};
 use serde_json::{Value, json};
 use troop_admin_core::access::AdminUser;
 use troop_admin_core::changes::places::Places;
+use troop_admin_core::consistency::Consistency;
 use troop_admin_core::context::AdminContext;
-use troop_admin_core::peers::Peers;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult, ResponseBody};
 use troop_admin_core::table::MethodHandler;
@@ -63,7 +63,7 @@ struct DraftAuthority {
     catalog: Arc<ArcSwap<Catalog>>,
     schemas: Schemas,
     kind: DraftKind,
-    peers: Arc<dyn Peers>,
+    consistency: Arc<dyn Consistency>,
     edited: Mutex<EditedRows>,
     missing: Mutex<Vec<(&'static EntitySchema, RowKey)>>,
 }
@@ -86,7 +86,7 @@ impl Authority for DraftAuthority {
         if let Change::Delete { entity, key, .. } = &change
             && let RowKey::Id(id) = key
             && self.before.get(entity.name, id).is_none()
-            && self.peers.is_inactive(entity, *id).await?
+            && self.consistency.is_inactive(entity, *id).await?
         {
             return Err(WriteError::inactive(entity.name, *id));
         }
@@ -133,7 +133,7 @@ impl DraftNode {
             catalog: Arc::clone(&catalog),
             schemas: schemas.clone(),
             kind,
-            peers: Arc::clone(&context.peers),
+            consistency: Arc::clone(&context.consistency),
             edited: Mutex::default(),
             missing: Mutex::default(),
         });
@@ -214,7 +214,7 @@ pub async fn dry_run(mut call: AdminRequest, handler: &MethodHandler) -> AdminRe
     let counted = rows
         .iter()
         .filter(|row| !row.entity.issued || row.after.is_some());
-    draft.context.peers.check_size(counted.count())?;
+    draft.context.consistency.check_size(counted.count())?;
     let activated = activated(&draft, &rows, &readable, user.as_deref()).await?;
     if let Some(user) = &user {
         let after = draft.context.catalog.load_full();
@@ -296,7 +296,11 @@ async fn activated(
     user: Option<&AdminUser>,
 ) -> Result<Vec<String>, WriteError> {
     let (before, after) = (&draft.authority.before, draft.context.catalog.load_full());
-    let mut found = draft.context.peers.activated(before, &after, rows).await?;
+    let mut found = draft
+        .context
+        .consistency
+        .activated(before, &after, rows)
+        .await?;
     found.retain(|row| user.is_none_or(|user| user.may_read_row(row, &after)));
     Ok(found.iter().map(|row| label(row, readable)).collect())
 }

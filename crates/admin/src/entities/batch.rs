@@ -121,8 +121,8 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
                 && attempt == 0
                 && let Some(cluster) = call
                     .context
-                    .peers
-                    .cluster()
+                    .cluster
+                    .as_ref()
                     .filter(|cluster| cluster.is_ready())
             {
                 cluster.catch_up_to(arrived).await?;
@@ -159,11 +159,11 @@ async fn batch(mut call: AdminRequest, table: Arc<EndpointTable>) -> AdminResult
         // as with a single deletion, the entity may not have arrived on this node yet
         let missing = draft.missing();
         if !missing.is_empty() {
-            let peers = &call.context.peers;
-            if !std::mem::replace(&mut has_caught_up, true) && peers.catch_up().await? {
+            let consistency = &call.context.consistency;
+            if !std::mem::replace(&mut has_caught_up, true) && consistency.catch_up().await? {
                 continue;
             }
-            peers.require_absent(&missing).await?;
+            consistency.require_absent(&missing).await?;
         }
         match call.write(draft.into_change()).await {
             Ok(_) => {

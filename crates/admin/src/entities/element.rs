@@ -21,7 +21,7 @@ pub async fn get(call: AdminRequest, subject: EntityPath) -> AdminResult {
 pub async fn single(call: &AdminRequest, row: &Row) -> AdminResponse {
     let text = page::text(call, row).into_owned();
     let tag = call.catalog.entity_tag(row);
-    if let Some(conflict) = call.context.peers.conflict_of(row).await
+    if let Some(conflict) = call.context.consistency.conflict_of(row).await
         && let Ok(Value::Object(mut shown)) = serde_json::from_str::<Value>(&text)
     {
         shown.insert(input::CONFLICT.to_owned(), conflict);

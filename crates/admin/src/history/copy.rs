@@ -117,7 +117,7 @@ impl NodeQuery for HistoryPageQuery {
 
 /// This node's history, unless it is still catching up or merging its own configuration.
 fn cluster_history(context: &AdminContext) -> Option<&dyn ChangeHistory> {
-    let cluster = context.peers.cluster()?;
+    let cluster = context.cluster.as_ref()?;
     (cluster.is_ready() && !cluster.is_migrating()).then_some(&*context.history)
 }
 

@@ -70,7 +70,7 @@ pub async fn revert(call: AdminRequest) -> AdminResult {
         // not those that are already as they were, such as after an earlier revert
         !equivalent(present.map(|row| &**row), row.after.as_deref())
     });
-    if call.context.peers.check_size(rows.len()).is_err() {
+    if call.context.consistency.check_size(rows.len()).is_err() {
         let start = found.changes.iter().map(|change| change.position.0).min();
         let message = format!(
             "too many entities for one revert in a cluster: {}, the maximum is {MAX_DRAFTS}",

@@ -67,7 +67,7 @@ async fn get(call: AdminRequest) -> AdminResult {
     if let Some(past) = past::config(&call).await {
         return past;
     }
-    if !call.context.peers.is_synchronized() {
+    if !call.context.consistency.is_synchronized() {
         return Err(AdminResponse::message(
             503,
             "the node is not ready and may not have the whole configuration yet; try again later",

@@ -77,7 +77,7 @@ impl AdmittedRequest<'_> {
             method: self.request.method().clone(),
             pattern: self.endpoint.pattern.clone(),
             params: self.params.clone(),
-            is_clustered: context.peers.merges_changes(),
+            is_clustered: context.consistency.merges_changes(),
         })
     }
 

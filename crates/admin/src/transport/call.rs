@@ -60,7 +60,10 @@ pub async fn api_response(
         concern,
     };
     let outcome = respond(&decoded, query, body, sender).await;
-    let cluster = context.peers.cluster().filter(|cluster| cluster.is_ready());
+    let cluster = context
+        .cluster
+        .as_ref()
+        .filter(|cluster| cluster.is_ready());
     let Some(cluster) = cluster.filter(|_| may_exist_on_peers(&admitted, &outcome)) else {
         return outcome;
     };
@@ -151,7 +154,7 @@ async fn respond(
 async fn wait_for_peers(admitted: &AdmittedRequest<'_>) -> Result<WriteConcern, AdminResponse> {
     let context = &admitted.service.context;
     let (method, headers) = (admitted.request.method(), admitted.request.headers());
-    let concern = context.peers.before_request(method, headers).await?;
+    let concern = context.consistency.before_request(method, headers).await?;
     if !admitted.reads() && admitted.endpoint.is_transactional {
         // another node may have created what the path refers to; the change itself gets any error
         let _ = context.authority.catch_up().await;

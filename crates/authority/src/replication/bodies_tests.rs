@@ -4,11 +4,7 @@ use cluster::id::RecordKey;
 use cluster::record::Record;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use troop_catalog::row;
-use troop_routing::balancer::upstream_health::TargetSelector;
-use uuid::Uuid;
 
-use super::commands::{self, HealthOverrides, PluginMessages};
 use super::records;
 
 #[path = "../../../../tests/parsers/mutate.rs"]
@@ -47,35 +43,5 @@ fn whatever_body_comes_it_is_a_row_or_refused() {
         };
         let _ = records::row(record, &["username", "custom_id"]);
         records::matches(&row, record) && !records::draft(&row).key.id.is_empty()
-    });
-}
-
-#[test]
-fn whatever_body_comes_it_is_a_command_or_refused() {
-    let messages = format!(r#"{{"since":5,"keys":[[7,"a"],[{},"b"]]}}"#, u64::MAX);
-    give("proxy_cache_purges", &[&messages], |record| {
-        let Ok(messages) = commands::body::<PluginMessages>(Some(record)) else {
-            return false;
-        };
-        let _ = messages.due(6);
-        let _ = messages.with(Some("c"), row::now()).with(None, row::now());
-        true
-    });
-    let overrides = format!(
-        r#"{{"upstream":"{ID}","marks":[{{"at":{},"address":"127.0.0.1:9","healthy":false}}]}}"#,
-        u64::MAX
-    );
-    let selector = TargetSelector {
-        upstream: Uuid::nil(),
-        target: Uuid::nil(),
-        address: None,
-    };
-    give("target_marks", &[&overrides], |record| {
-        let Ok(overrides) = commands::body::<HealthOverrides>(Some(record)) else {
-            return false;
-        };
-        let _ = overrides.due(6, true, row::now()).count();
-        let _ = overrides.with(&selector, true, row::now());
-        true
     });
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use troop_catalog::{Catalog, Edit};
 use troop_store::{EmbeddedStore, RecordHistory, StoreError};
 
-use super::commands::{Commands, is_command};
+use super::commands::is_command;
 use super::unsupported::UnsupportedRecords;
 use super::{history, records};
 use crate::replication::local_catalog::LocalCatalog;
@@ -22,7 +22,6 @@ use crate::replication::local_catalog::LocalCatalog;
 pub struct ClusterStorage {
     pub store: Arc<EmbeddedStore>,
     pub configuration: Arc<dyn LocalCatalog>,
-    pub commands: Arc<Commands>,
     /// Becomes true when the stored configuration is in effect.
     pub applied: watch::Sender<bool>,
     /// The configuration that the node had before joining, until it is merged into the cluster.
@@ -77,24 +76,6 @@ impl ClusterStorage {
             )
         })
         .await
-    }
-
-    /// Executes commands. Called after the rows that arrived with them are in effect.
-    async fn execute(&self, changes: Vec<RecordChange>) -> Vec<(RecordKey, String)> {
-        let (commands, catalog) = (Arc::clone(&self.commands), self.configuration.catalog());
-        let executed = tokio::task::spawn_blocking(move || {
-            let mut rejected = Vec::new();
-            for change in changes {
-                if let Err(reason) = commands.execute(&change, &catalog) {
-                    rejected.push((change.key, reason));
-                }
-            }
-            rejected
-        });
-        executed.await.unwrap_or_else(|error| {
-            tracing::error!(%error, "executing cluster commands failed unexpectedly");
-            Vec::new()
-        })
     }
 }
 
@@ -165,11 +146,12 @@ impl Storage for ClusterStorage {
     async fn apply(&self, changes: Vec<RecordChange>) -> Vec<(RecordKey, String)> {
         let mut edits = Vec::with_capacity(changes.len());
         let mut rejected = Vec::new();
-        let (commands, changes): (Vec<_>, Vec<_>) = changes
-            .into_iter()
-            .partition(|change| is_command(&change.key));
         let own = self.own.load_full();
         for change in changes {
+            if is_command(&change.key) {
+                continue;
+            }
+
             let named = records::named(&change.key);
             let Some(record) = &change.effective else {
                 self.unsupported.note(&change, None);
@@ -213,9 +195,6 @@ impl Storage for ClusterStorage {
         }
         let unsupported = self.unsupported.first();
         self.configuration.set_unsupported(unsupported).await;
-        if !commands.is_empty() {
-            rejected.extend(self.execute(commands).await);
-        }
         self.applied.send_replace(true);
         rejected
     }

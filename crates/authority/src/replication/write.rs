@@ -18,7 +18,7 @@ use schema::{EntitySchema, Object, Value};
 use troop_catalog::{Catalog, Change, Edit, Plan, Row, RowKey, WriteError, Written};
 
 use super::inactive::{in_time, inactive_row};
-use super::{Replication, records, send};
+use super::{Replication, overrides_key, records};
 use crate::{Authority, ChangeOrigin, ChangeSource, WriteConcern, WriteReceipt, validate};
 
 /// Maximum number of attempts if others keep changing the same records.
@@ -358,9 +358,9 @@ impl Replication {
                         }
                     }
                 }
-                // a target's health overrides are deleted with it
+                // The manual health that 0.4.0 has stored is deleted with its target.
                 Edit::Remove(entity, id) if entity.name == "targets" => {
-                    let key = send::overrides_key(*id);
+                    let key = overrides_key(*id);
                     if self
                         .handle
                         .record(key.clone())

@@ -73,7 +73,7 @@ pub async fn follow(term: &LeaderTerm<'_>) {
 
 /// Whether all live nodes have got what this node has. Without a cluster, there are none to ask.
 async fn pass_barrier(term: &LeaderTerm<'_>) -> bool {
-    let Some(cluster) = term.context.node.admin.peers.cluster() else {
+    let Some(cluster) = &term.context.node.admin.cluster else {
         return true;
     };
     match cluster.handle().barrier(BARRIER_TIMEOUT).await {

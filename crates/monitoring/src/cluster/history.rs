@@ -106,7 +106,7 @@ impl NodeQuery for LostVersionQuery {
     type Response = Vec<(String, Value)>;
 
     fn respond(self, context: &AdminContext) -> Self::Response {
-        let Some(cluster) = context.peers.cluster() else {
+        let Some(cluster) = &context.cluster else {
             return Vec::new();
         };
         let found = Handle::current()

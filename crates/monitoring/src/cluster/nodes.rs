@@ -39,7 +39,7 @@ impl NodeQuery for NodeLoadQuery {
     type Response = Option<NodeLoadReport>;
 
     fn respond(self, context: &AdminContext) -> Option<NodeLoadReport> {
-        let cluster = context.peers.cluster()?;
+        let cluster = context.cluster.as_ref()?;
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         let busy = cluster.load().busy_cores();
         let overview = cluster.overview();

@@ -71,7 +71,7 @@ pub fn start(context: &Arc<AdminContext>) {
 /// Takes the counts that stopped nodes have left in PostgreSQL. This happens at a start and before
 /// a report, and not at once, so that a node that only restarts usually gets its own counts back.
 pub(super) async fn collect_parked(context: &AdminContext) {
-    let Some(table) = context.peers.database() else {
+    let Some(table) = &context.database else {
         return;
     };
 

@@ -66,11 +66,11 @@ impl Recipient {
         if context.running.member_link().is_some() {
             return vec![Self::Member];
         }
-        if context.peers.database().is_some() {
+        if context.database.is_some() {
             return vec![Self::Database];
         }
 
-        let Some(cluster) = context.peers.cluster() else {
+        let Some(cluster) = &context.cluster else {
             return Vec::new();
         };
 
@@ -96,7 +96,7 @@ impl Recipient {
             }
             Self::Database => {
                 let json = serde_json::to_string(&offer.counts).ok()?;
-                let parking = context.peers.database()?.park(&json);
+                let parking = context.database.as_ref()?.park(&json);
                 timeout(TIMEOUT, parking).await.ok()?.ok().map(|()| true)
             }
         }

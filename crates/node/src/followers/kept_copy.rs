@@ -169,7 +169,7 @@ impl FetchedCopy {
         }
 
         let copy = Arc::clone(&self.copy);
-        let is_clustered = call.context.peers.merges_changes();
+        let is_clustered = call.context.consistency.merges_changes();
         let size = if is_clustered { PART_SIZE } else { usize::MAX };
         let divided = (call.context)
             .validate(move |catalog, _| Ok(parts(with_twins(&copy.catalog, catalog), size)));
@@ -182,7 +182,7 @@ impl FetchedCopy {
         }
 
         // The copy has no deletions, but a stopped member may still have what they have deleted.
-        if let Some(cluster) = call.context.peers.cluster() {
+        if let Some(cluster) = &call.context.cluster {
             let latest = Stamp::from_time(self.copy.kept.latest_write, NodeId(0));
             let replaced = cluster.handle().replace_until(latest.millis()).await;
             replaced.map_err(WriteError::unavailable)?;

@@ -6,6 +6,7 @@ use actix_rt::{Arbiter, ArbiterHandle};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use troop_admin::entities::usage::SaveUsage;
+use troop_admin_core::commands;
 use troop_admin_core::context::NodeIdentity;
 use troop_cache::Cache;
 use troop_catalog::{Catalog, Schemas};
@@ -147,6 +148,7 @@ impl Actors {
         let snapshot = Arc::new(ArcSwap::from_pointee(
             upstreams.snapshot(&mut builder, &first),
         ));
+        commands::execute_first(&services, &*upstreams, &first);
         handover.register(Arc::clone(&upstreams));
         services.circuits.release_inherited();
         let current = Arc::clone(&snapshot);
@@ -247,7 +249,7 @@ fn publisher(
     snapshot: &Arc<ArcSwap<Snapshot>>,
     upstreams: &Arc<Upstreams>,
     sockets: Option<Arc<ListenerSockets>>,
-    services: &Services,
+    services: &Arc<Services>,
 ) -> Arc<BuildSnapshot> {
     let (snapshot, upstreams) = (Arc::clone(snapshot), Arc::clone(upstreams));
     let builder = Mutex::new(builder);
@@ -256,18 +258,21 @@ fn publisher(
         "Time to apply a configuration change",
         APPLY_BUCKETS,
     );
+    let services = Arc::clone(services);
     Arc::new(
         move |catalog: &Arc<Catalog>, _: &[troop_catalog::Edit]| -> PublishSnapshot {
             let _timer = applied.start_timer();
             let next = Arc::new(upstreams.snapshot(&mut builder.lock(), catalog));
             let snapshot = Arc::clone(&snapshot);
             let sockets = sockets.clone();
+            let (services, upstreams) = (Arc::clone(&services), Arc::clone(&upstreams));
             Box::new(move || {
                 let before = snapshot.swap(Arc::clone(&next));
                 // The ports are open before the change is confirmed.
                 if let Some(sockets) = sockets {
                     sockets.follow(next.listeners());
                 }
+                commands::execute_new(&services, &*upstreams, &before.catalog, &next.catalog);
                 announce_changes(&before.catalog, &next.catalog);
             })
         },

@@ -9,7 +9,7 @@ use cluster::lease::{QuotaStore, StoredWindow};
 use troop_admin_core::context::TROOP_VERSION;
 use troop_admin_core::followers::wait::WaitingWriter;
 use troop_authority::entity_writer::PluginChanges;
-use troop_authority::replication::{Commands, Replication};
+use troop_authority::replication::Replication;
 use troop_authority::{Authority, Dbless};
 use troop_followers::writes::{MemberAuthority, accept_writes};
 use troop_followers::{Followers, MemberLink};
@@ -69,19 +69,10 @@ pub async fn choose(
             let config = membership
                 .config(settings, &services.node.hostname, TROOP_VERSION)
                 .await;
-            let upstreams = Arc::clone(&actors.upstreams);
-            let commands = Commands::new(
-                Arc::clone(services),
-                // there is nothing to set without health checks
-                Box::new(move |selector, healthy| {
-                    upstreams.set_health(selector, healthy).unwrap_or(true)
-                }),
-            );
             let replication = Replication::start(
                 config,
                 Arc::clone(&storage.store),
                 Arc::new(configuration.clone()),
-                commands,
                 storage.crashed,
                 settings.cluster_allow_merge,
             )

@@ -11,6 +11,7 @@ use troop_admin_core::access::{AccessControl, AdminAccessOptions};
 use troop_admin_core::access_log::AccessLog;
 use troop_admin_core::audit::AuditLog;
 use troop_admin_core::audit::options::AuditOptions;
+use troop_admin_core::consistency::{ClusterConsistency, Consistency, SingleAuthority};
 use troop_admin_core::context::{AdminContext, AdminOptions};
 use troop_admin_core::peers::database::DatabasePeers;
 use troop_admin_core::peers::replicated::ClusterPeers;
@@ -24,6 +25,7 @@ use troop_proxy::server::{BoundListener, ConnectionCounters};
 use troop_settings::Settings;
 use troop_settings::value::{LogTarget, Role};
 use troop_snapshot::listeners::PortNumber;
+use troop_store::postgres::CommandTable;
 
 use crate::certificates::ListenerKind;
 use crate::database::limit_refusal;
@@ -296,13 +298,13 @@ impl StartingNode {
         running
     }
 
-    fn peers(&self) -> Arc<dyn Peers> {
+    fn peers(&self, database: Option<Arc<CommandTable>>) -> Arc<dyn Peers> {
         if let Some(replication) = &self.chosen.replication {
             return Arc::new(ClusterPeers(Arc::clone(replication)));
         }
-        let postgres = self.storage.postgres.as_ref();
-        match postgres.and_then(|store| store.command_table()) {
-            Some(table) => Arc::new(DatabasePeers(table)),
+        let own_id = self.actors.identity.id;
+        match database {
+            Some(table) => Arc::new(DatabasePeers { table, own_id }),
             None if self.chosen.member_link.is_some() => Arc::new(PeersOfFollower),
             None => Arc::new(NoPeers),
         }
@@ -325,6 +327,14 @@ impl StartingNode {
             ),
             None => AuditLog::default(),
         };
+
+        let cluster = self.chosen.replication.clone();
+        let consistency: Arc<dyn Consistency> = match &cluster {
+            Some(cluster) => Arc::new(ClusterConsistency(Arc::clone(cluster))),
+            None => Arc::new(SingleAuthority),
+        };
+        let database = (self.storage.postgres.as_ref()).and_then(|store| store.command_table());
+
         Ok(AdminContext {
             node: actors.identity.clone(),
             options: AdminOptions {
@@ -342,7 +352,10 @@ impl StartingNode {
             history: Arc::clone(store) as Arc<_>,
             groups: Arc::default(),
             audit: Arc::new(audit),
-            peers: self.peers(),
+            peers: self.peers(database.clone()),
+            consistency,
+            cluster,
+            database,
             file_hash: self.hashes.file.clone().map(Arc::new).into(),
             configuration_hash: ArcSwap::from_pointee(self.hashes.in_effect.clone()),
             loading: tokio::sync::Mutex::default(),

@@ -1,18 +1,17 @@
-//! Commands to all nodes, such as purges of the response cache. They are kept in a table, so that
-//! disconnected nodes execute them later.
+//! The table through which nodes send each other queries and responses. It also keeps the usage of
+//! models that a stopping node leaves behind.
 
 mod messages;
 mod parked;
 mod queries;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use sqlx::{Connection, PgConnection};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -24,27 +23,22 @@ use super::watch::{RECONNECT_DELAY, subscribe, wait};
 use super::{PostgresError, PostgresHealth};
 
 const CHANNEL: &str = "troop_commands";
-/// How long commands are kept.
+/// How long rows are kept that nobody deletes.
 const TTL: Duration = Duration::from_secs(24 * 3_600);
-/// Maximum number of commands per query.
+/// Maximum number of rows that are read at once.
 const BATCH: i64 = 1_000;
-/// How long commands wait for the configuration that they may refer to.
+/// How long queries wait for the configuration that they may refer to.
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a sender waits until it has read its own command.
-const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Gets a command, and whether this node has sent it.
-type ExecuteCommand = Arc<dyn Fn(&str, bool) + Send + Sync>;
-
-/// Sends commands to the other nodes, and receives theirs.
+/// Sends queries to the other nodes, and responds to theirs.
 pub struct CommandTable {
     runtime: Handle,
     server: PostgresServer,
     health: Arc<PostgresHealth>,
     peers: Arc<PeerRoster>,
-    /// The number of the last command that was executed; 0 before the first connection.
-    executed: watch::Sender<i64>,
-    /// Earlier commands don't concern this process.
+    /// The number of the last row that was read; 0 before the first connection.
+    last_read: AtomicI64,
+    /// Earlier rows don't concern this process.
     started: Instant,
     /// For sending.
     connection: Mutex<Option<PgConnection>>,
@@ -66,7 +60,7 @@ impl CommandTable {
             server,
             health,
             peers,
-            executed: watch::Sender::default(),
+            last_read: AtomicI64::new(0),
             started: Instant::now(),
             connection: Mutex::default(),
             may_have_parked: AtomicBool::new(true),
@@ -75,31 +69,21 @@ impl CommandTable {
         }
     }
 
-    /// Whether other nodes are known to use the database.
-    pub fn has_receivers(&self) -> bool {
-        !self.peers.is_empty()
-    }
-
     pub fn peers(&self) -> &PeerRoster {
         &self.peers
     }
 
-    /// Returns once the command is stored. It may be stored twice if a connection is lost.
-    pub async fn send(self: &Arc<Self>, command: String) -> Result<(), PostgresError> {
-        self.send_row((self.peers.process, command)).await
+    /// During a known outage, waits until the node has tried to connect again. Until then, it would
+    /// reject a change without noticing that PostgreSQL is back.
+    pub async fn wait_for_reconnect(&self) {
+        let end = Instant::now() + 2 * RECONNECT_DELAY;
+        while self.health.known_outage(self.server.timeout).is_some() && Instant::now() < end {
+            tokio::time::sleep(RECONNECT_DELAY / 20).await;
+        }
     }
 
-    async fn send_row(self: &Arc<Self>, row: (Uuid, String)) -> Result<(), PostgresError> {
-        let table = Arc::clone(self);
-        let sent = self.runtime.spawn(async move { table.store(&row).await });
-        let number = sent.await.unwrap_or(Err(PostgresError::Unconfirmed))?;
-        // otherwise, it could undo the client's next command for a moment
-        let mut executed = self.executed.subscribe();
-        let _ = timeout(ECHO_TIMEOUT, executed.wait_for(|last| *last >= number)).await;
-        Ok(())
-    }
-
-    /// Stores the columns `node` and `command`, and returns the number of the row.
+    /// Stores the columns `node` and `command`, and returns the number of the row. It may be
+    /// stored twice if a connection is lost.
     async fn store(&self, row: &(Uuid, String)) -> Result<i64, PostgresError> {
         let server = &self.server;
         let mut slot = server
@@ -145,43 +129,39 @@ impl CommandTable {
         Ok(number)
     }
 
-    /// The last commands, oldest first, and since when the list is complete. All times are in
+    /// The last commands with which 0.4.0 has set the health of targets, each with its time in
     /// milliseconds since the Unix epoch.
-    pub async fn earlier(self: &Arc<Self>) -> Result<(Vec<(u64, String)>, u64), PostgresError> {
+    pub async fn health_commands(self: &Arc<Self>) -> Result<Vec<(i64, String)>, PostgresError> {
+        // A node that starts from its copy must not wait for the database again.
+        if !self.health.has_caught_up() {
+            return Ok(Vec::new());
+        }
+
         let table = Arc::clone(self);
         let reading = self.runtime.spawn(async move {
             let mut connection = table.server.connect().await?;
             let query = sqlx::query_as::<_, (i64, String)>(
-                "SELECT number / 1000, command FROM troop_commands ORDER BY number DESC LIMIT $1",
+                "SELECT number / 1000, command FROM troop_commands \
+                 WHERE command LIKE '{\"health\":%' ORDER BY number DESC LIMIT $1",
             );
             let rows = query.bind(BATCH).fetch_all(&mut connection);
             table.server.within(rows).await
         });
-        let rows = reading.await.unwrap_or(Err(PostgresError::Unconfirmed))?;
-        let rows = rows.into_iter().rev();
-        let commands = Vec::from_iter(rows.map(|(at, text)| (at.unsigned_abs(), text)));
-
-        // A command is only deleted when another one is stored, a day or more after it.
-        let since = match (commands.first(), commands.last()) {
-            (Some((oldest, _)), _) if commands.len() as i64 == BATCH => *oldest,
-            (_, Some((newest, _))) => newest.saturating_sub(TTL.as_millis() as u64),
-            _ => 0,
-        };
-        Ok((commands, since))
+        reading.await.unwrap_or(Err(PostgresError::Unconfirmed))
     }
 
-    /// From now on, executes all commands in the order of the table. `execute` may block.
-    pub fn follow(self: &Arc<Self>, execute: ExecuteCommand) {
+    /// From now on, reads all new rows in their order.
+    fn follow(self: &Arc<Self>) {
         let table = Arc::clone(self);
         self.runtime.spawn(async move {
             let mut logged = None;
             loop {
                 // the other connections report outages
-                if let Err(error) = table.listen(&execute).await
+                if let Err(error) = table.listen().await
                     && !error.is_transient()
                     && logged.as_ref() != Some(&error)
                 {
-                    tracing::warn!(%error, "cannot read the commands of other nodes");
+                    tracing::warn!(%error, "cannot read the queries of other nodes");
                     logged = Some(error);
                 }
                 tokio::time::sleep(RECONNECT_DELAY).await;
@@ -189,11 +169,11 @@ impl CommandTable {
         });
     }
 
-    /// Executes new commands until the connection is lost.
-    async fn listen(self: &Arc<Self>, execute: &ExecuteCommand) -> Result<(), PostgresError> {
+    /// Reads new rows until the connection is lost.
+    async fn listen(self: &Arc<Self>) -> Result<(), PostgresError> {
         let server = &self.server;
         let mut listener = subscribe(server, CHANNEL).await?;
-        if *self.executed.borrow() == 0 {
+        if self.last_read.load(Ordering::Relaxed) == 0 {
             // a number in the table, as the database's clock can be set back
             let last = sqlx::query_scalar(
                 "SELECT coalesce(max(number), 1) FROM troop_commands \
@@ -201,16 +181,15 @@ impl CommandTable {
             );
             let last = last.bind(self.started.elapsed().as_micros() as i64);
             let before_start = server.within(last.fetch_one(&mut listener)).await?;
-            self.executed.send_replace(before_start);
+            self.last_read.store(before_start, Ordering::Relaxed);
         }
         loop {
-            let query = sqlx::query_as::<_, (i64, String, bool, i64)>(
-                "SELECT number, command, node = $1::uuid, (SELECT version FROM troop_state) \
-                 FROM troop_commands WHERE number > $2 ORDER BY number LIMIT $3",
+            let query = sqlx::query_as::<_, (i64, String, i64)>(
+                "SELECT number, command, (SELECT version FROM troop_state) \
+                 FROM troop_commands WHERE number > $1 ORDER BY number LIMIT $2",
             );
             let query = query
-                .bind(self.peers.process.to_string())
-                .bind(*self.executed.borrow())
+                .bind(self.last_read.load(Ordering::Relaxed))
                 .bind(BATCH);
             let new = server.within(query.fetch_all(&mut listener)).await?;
             match new.first() {
@@ -218,16 +197,11 @@ impl CommandTable {
                 None if wait(server, &mut listener).await? => {}
                 None => return Ok(()),
             }
-            for (number, command, is_own, _) in new {
+            for (number, command, _) in new {
                 if let Some(message) = TableMessage::parse(&command) {
                     self.receive(number, message);
-                } else {
-                    let execute = Arc::clone(execute);
-                    if let Err(error) = spawn_blocking(move || execute(&command, is_own)).await {
-                        tracing::error!(%error, "cannot execute a command to all nodes");
-                    }
                 }
-                self.executed.send_replace(number);
+                self.last_read.store(number, Ordering::Relaxed);
             }
         }
     }
@@ -254,7 +228,7 @@ impl CommandTable {
         let mut positions = self.health.positions();
         let current = positions.wait_for(|own| own.is_some_and(|own| own.version >= version));
         if timeout(CONFIG_TIMEOUT, current).await.is_err() {
-            tracing::warn!("executing commands to all nodes with an outdated configuration");
+            tracing::warn!("responding to other nodes with an outdated configuration");
         }
     }
 }

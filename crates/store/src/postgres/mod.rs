@@ -288,7 +288,7 @@ impl PostgresStore {
         }
     }
 
-    /// For commands to all nodes.
+    /// For queries to the other nodes.
     pub fn command_table(&self) -> Option<Arc<CommandTable>> {
         let runtime = self.runtime.as_ref()?.handle().clone();
         Some(Arc::new(CommandTable::new(

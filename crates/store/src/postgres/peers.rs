@@ -134,6 +134,11 @@ impl PeerRoster {
         self.nodes.borrow().values().cloned().collect()
     }
 
+    /// Whether the nodes that are connected have had the time to report.
+    pub fn is_discovered(&self) -> bool {
+        *self.is_discovered.borrow()
+    }
+
     /// Waits until the nodes that are connected have had the time to report. Returns whether they
     /// have.
     pub async fn discover(&self) -> bool {

@@ -6,12 +6,10 @@ use std::sync::Arc;
 
 use schema::EntityType;
 use serde_json::Value;
-use troop_admin_core::peers::share_health_with_followers;
 use troop_admin_core::request::{self, AdminRequest};
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
-use troop_admin_core::{input, page};
-use troop_authority::replication::command_log::CommandLog;
+use troop_admin_core::{commands, input, page};
 use troop_catalog::{Change, ParentScope, Row, RowKey, WriteError};
 use troop_model::{Target, Upstream};
 use troop_routing::balancer::upstream_health::{SetHealthError, TargetSelector};
@@ -214,12 +212,7 @@ async fn set_health(call: AdminRequest, healthy: bool) -> AdminResult {
     };
     match call.context.health.set(&selector, healthy) {
         Ok(()) => {
-            share_health_with_followers(&call.context, &selector, healthy);
-            CommandLog::of(&call.context.services).save().await;
-            let (peers, concern) = (&call.context.peers, call.write_options.concern);
-            if let Some(receipt) = peers.share_health(selector, healthy, concern).await? {
-                call.set_receipt(receipt);
-            }
+            commands::health::share(&call, selector, healthy).await?;
             Ok(AdminResponse::empty(204))
         }
         Err(SetHealthError::UnknownAddress) => Err(AdminResponse::not_found()),

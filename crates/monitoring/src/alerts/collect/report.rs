@@ -199,8 +199,8 @@ impl NodeQuery for ReportQuery {
             counts_problem: (context.services.quota.get()).and_then(|it| it.exchange_problem()),
             is_outdated: is_outdated(context),
             is_closed: context
-                .peers
-                .cluster()
+                .cluster
+                .as_ref()
                 .is_some_and(|cluster| !cluster.handle().serving().borrow().0),
             is_draining: context.running.readiness() == Readiness::Draining,
             last_reload_failed: context.node.last_reload_failed.load(Ordering::Relaxed),
@@ -348,7 +348,7 @@ fn lost_log_records(context: &AdminContext) -> BTreeMap<String, u64> {
 /// The conflicts that this node has seen. The node whose edit won may know of none. Blocks.
 fn conflicts(context: &AdminContext) -> Vec<Alert> {
     // a node whose disk hangs must still report
-    let read = async { timeout(CONFLICTS_TIMEOUT, context.peers.conflicts()).await };
+    let read = async { timeout(CONFLICTS_TIMEOUT, context.consistency.conflicts()).await };
     let known = Alerts::of(&context.services).last();
     let Ok(Ok(conflicts)) = Handle::current().block_on(read) else {
         let open = known

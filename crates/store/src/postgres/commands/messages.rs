@@ -1,4 +1,4 @@
-//! The rows in the table of commands that nodes handle themselves, instead of executing them.
+//! The rows in the table of commands.
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -28,12 +28,11 @@ pub(super) enum TableMessage {
     },
     /// The JSON of the counts that a stopping node has left.
     Parked(String),
-    /// What remains of parked counts, as [`super::CommandTable::earlier`] relies on their number.
+    /// What remains of parked counts, as the next row must get a higher number.
     Taken,
 }
 
-/// Version 0.3.0 logs a warning for a row that it can't read. It takes this one for a message to a
-/// plugin that it doesn't have, and ignores it.
+/// The layout in which 0.4.0 has stored parked counts, and which it expects of queries.
 #[derive(Serialize, Deserialize)]
 struct TableRow {
     message: TableEnvelope,
@@ -47,7 +46,7 @@ struct TableEnvelope {
 }
 
 impl TableMessage {
-    /// Returns `None` for a command.
+    /// Returns `None` for a command of 0.4.0, such as a purge.
     pub fn parse(text: &str) -> Option<Self> {
         let row: TableRow = serde_json::from_str(text).ok()?;
         Some(row.message.content)

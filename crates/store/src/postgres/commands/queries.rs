@@ -34,22 +34,23 @@ pub(super) type QueryResponses = HashMap<Uuid, HashMap<Uuid, (i64, Vec<u8>)>>;
 impl CommandTable {
     /// From now on, responds to the queries of other nodes, on the caller's runtime. They know this
     /// node by `id` and `name`.
-    pub fn serve_queries(&self, id: Uuid, name: String, respond: RespondToQuery) {
+    pub fn serve_queries(self: &Arc<Self>, id: Uuid, name: String, respond: RespondToQuery) {
         let runtime = Handle::current();
         self.handler
             .get_or_init(|| QueryHandler { runtime, respond });
         self.peers.set_label(id, name);
+        self.follow();
     }
 
-    /// Asks the connected nodes, apart from those with the `skipped` IDs. Returns the responses
-    /// that arrive within `limit`, with the IDs of their nodes. A node that can't read the query
-    /// sends an empty response.
+    /// Asks the connected nodes whose IDs `is_asked` accepts. Returns the responses that arrive
+    /// within `limit`, with the IDs of their nodes. A node that can't read the query sends
+    /// an empty response.
     pub async fn ask(
         self: &Arc<Self>,
         topic: &str,
         body: &[u8],
         limit: Duration,
-        skipped: &[Uuid],
+        is_asked: impl Fn(Uuid) -> bool,
     ) -> Result<Vec<(Uuid, Vec<u8>)>, PostgresError> {
         if let Some(error) = self.health.known_outage(self.server.timeout) {
             return Err(error);
@@ -66,7 +67,7 @@ impl CommandTable {
 
         let mut asked = HashMap::new();
         for node in nodes {
-            let responder = node.responder().filter(|_| !skipped.contains(&node.id()));
+            let responder = node.responder().filter(|_| is_asked(node.id()));
             asked.extend(responder.map(|process| (process, node.id())));
         }
         if asked.is_empty() {
@@ -120,7 +121,7 @@ impl CommandTable {
     }
 
     /// Deletes the rows of a query and of its responses, and the leftovers of earlier ones. The
-    /// table's last row stays, because the next command must get a higher number.
+    /// table's last row stays, because the next one must get a higher number.
     async fn delete_rows(&self, query: i64, responses: Vec<i64>) -> Result<(), PostgresError> {
         let delete = sqlx::query(
             "DELETE FROM troop_commands WHERE node = $1::uuid \
@@ -168,9 +169,13 @@ impl CommandTable {
                 sender: table.peers.process,
                 body: STANDARD.encode(response),
             };
-            if let Err(error) = table.send_row(message.into_row()).await {
-                tracing::debug!(%error, "cannot respond to the query of another node");
-            }
+
+            let runtime = table.runtime.clone();
+            runtime.spawn(async move {
+                if let Err(error) = table.store(&message.into_row()).await {
+                    tracing::debug!(%error, "cannot respond to the query of another node");
+                }
+            });
         });
     }
 }
