@@ -71,7 +71,7 @@ pub fn start(context: &Arc<AdminContext>) {
 /// Takes the counts that stopped nodes have left in PostgreSQL. This happens at a start and before
 /// a report, and not at once, so that a node that only restarts usually gets its own counts back.
 pub(super) async fn collect_parked(context: &AdminContext) {
-    let Some(table) = context.peers.database() else {
+    let Some(table) = &context.database else {
         return;
     };
 
@@ -116,6 +116,7 @@ pub async fn hand_over(context: &AdminContext) {
         counts: SavedModelUsage::empty(),
     };
     let asking = Recipient::all(context)
+        .await
         .into_iter()
         .map(|recipient| async move {
             (recipient.send(context, empty).await == Some(true)).then_some(recipient)

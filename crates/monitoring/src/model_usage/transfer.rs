@@ -62,15 +62,24 @@ pub(super) enum Recipient {
 }
 
 impl Recipient {
-    pub fn all(context: &AdminContext) -> Vec<Self> {
+    pub async fn all(context: &AdminContext) -> Vec<Self> {
         if context.running.member_link().is_some() {
             return vec![Self::Member];
         }
-        if context.peers.database().is_some() {
+        if context.database.is_some() {
             return vec![Self::Database];
         }
 
-        let overview = context.peers.overview();
+        let Some(cluster) = &context.cluster else {
+            return Vec::new();
+        };
+
+        // The cached overview can be a second old, and miss a member that has just connected.
+        let overview = match timeout(TIMEOUT, cluster.status()).await {
+            Ok(Ok(current)) => Some(Arc::new(current)),
+            _ => cluster.overview(),
+        };
+
         let peers = overview.iter().flat_map(|overview| &overview.status.peers);
         let live = peers.filter(|peer| peer.live);
         live.map(|peer| Self::Peer(peer.node)).collect()
@@ -87,7 +96,7 @@ impl Recipient {
             }
             Self::Database => {
                 let json = serde_json::to_string(&offer.counts).ok()?;
-                let parking = context.peers.database()?.park(&json);
+                let parking = context.database.as_ref()?.park(&json);
                 timeout(TIMEOUT, parking).await.ok()?.ok().map(|()| true)
             }
         }
