@@ -49,7 +49,7 @@ impl CounterNode {
             return;
         }
 
-        tracing::debug!(owners = self.peers.owners.len(), "handing counters over");
+        tracing::debug!(owners = self.peers.serving.len(), "handing counters over");
         self.handover = Some(Handover::default());
         self.epoch += 1;
         self.silent_owners.clear();
@@ -176,7 +176,7 @@ impl CounterNode {
         let is_settled = self.handover.is_none() && self.uncertain.is_empty();
         if is_settled && self.settled_epoch != self.epoch {
             self.settled_epoch = self.epoch;
-            self.settled_owners.clone_from(&self.peers.owners);
+            self.settled_owners.clone_from(&self.peers.serving);
         }
         is_settled
     }

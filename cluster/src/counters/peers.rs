@@ -76,10 +76,8 @@ pub(super) struct Keepers {
 pub(super) struct Peers {
     /// The connected nodes, and their neighbors.
     pub all: BTreeMap<NodeId, Peer>,
-    /// The live nodes that aren't stopping, usually including this one.
+    /// The live nodes that aren't stopping, usually including this one. They own the counters.
     pub serving: BTreeSet<NodeId>,
-    /// Those among them that own counters.
-    pub owners: BTreeSet<NodeId>,
     /// The encoded messages that wait for each node.
     outboxes: BTreeMap<NodeId, Vec<u8>>,
     replies: BTreeMap<NodeId, Vec<u8>>,
@@ -96,13 +94,12 @@ impl Peers {
     pub fn alone(node: NodeId) -> Self {
         Self {
             serving: [node].into(),
-            owners: [node].into(),
             ..Self::default()
         }
     }
 
     pub fn keepers(&self, client: Option<u32>) -> Keepers {
-        let nodes = owner_and_successor(client.unwrap_or(0), &self.owners);
+        let nodes = owner_and_successor(client.unwrap_or(0), &self.serving);
         let peers = nodes.iter().flatten().filter_map(|node| self.all.get(node));
         let links = peers.fold(0, |links, peer| links ^ peer.link()) as u32 | 1;
         Keepers { nodes, links }

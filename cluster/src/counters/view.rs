@@ -214,7 +214,6 @@ impl CounterNode {
         self.view = serving.iter().fold(1, |hash, node| {
             xxh3_64_with_seed(&node.0.to_le_bytes(), hash)
         });
-        self.peers.owners = choose_owners(&serving);
         self.peers.serving = serving;
 
         let is_uncertain = |node: &NodeId| {
@@ -283,12 +282,4 @@ impl CounterNode {
         }
         self.refresh(now);
     }
-}
-
-/// The nodes that own counters.
-fn choose_owners(serving: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    static MAX: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-        std::env::var("EXPERIMENT_OWNERS").map_or(64, |it| it.parse().unwrap())
-    });
-    serving.iter().copied().take(*MAX).collect()
 }

@@ -134,7 +134,8 @@ impl History {
             self.world.ask(node, &client);
             self.world.ask(node, &client);
         }
-        self.world.wait(1_000);
+        // A copy may wait for two ticks of a node at rest, and then has to travel.
+        self.world.wait(1_100);
 
         for counters in self.world.nodes.values().map(|node| &node.counters) {
             let most = MAX_COUNTERS + self.clients.len();
