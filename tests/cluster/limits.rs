@@ -660,12 +660,10 @@ fn a_full_table_spares_another_plugin_with_the_same_limit() {
     }
 }
 
-/// With the path of an earlier version's program in `PREVIOUS_TROOP`, this is a rolling upgrade
-/// and a rollback. Each step has clients that keep sending, and clients that then stay idle.
+/// Each step has clients that keep sending, and clients that then stay idle.
 #[test]
-fn limits_keep_their_counts_at_each_step_of_a_rollout() {
-    let previous = std::env::var("PREVIOUS_TROOP").unwrap_or_else(|_| program().to_owned());
-    let (mut replicas, upstream) = (Replicas::start(&previous, 3), Upstream::start("hello"));
+fn limits_stay_exact_at_each_step_of_a_rolling_restart() {
+    let (mut replicas, upstream) = (Replicas::start(program(), 3), Upstream::start("hello"));
     limit_each_client(&replicas.nodes[0], &upstream, "limit", 10);
 
     let mut used = Vec::new();
@@ -683,9 +681,7 @@ fn limits_keep_their_counts_at_each_step_of_a_rollout() {
         used[step] = 10;
 
         replicas.stop(step % 3);
-        let next = if step < 3 { program() } else { &previous };
-        let node = replicas.nodes.remove(step % 3).restart_program(next, &[]);
-        replicas.nodes.insert(step % 3, node);
+        replicas.resume(step % 3);
         replicas.until_clean();
     }
 

@@ -23,6 +23,7 @@ mod hybrid;
 mod ipv6;
 mod joins;
 mod knowledge;
+mod limit_upgrades;
 mod limited_routes;
 mod limits;
 mod link;

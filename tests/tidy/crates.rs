@@ -177,8 +177,8 @@ fn dependencies_of_independent_crates(files: &Files) -> Vec<String> {
     let mut problems = Vec::new();
     for manifest in manifests(files, &["cluster/", "tests/support/"]) {
         for used in manifest.uses.iter().chain(&manifest.tests_use) {
-            // `base` only has general algorithms, and knows nothing about the gateway.
-            if (manifest.name, *used) != ("cluster", "base") {
+            // These two only have general algorithms, and know nothing about the gateway.
+            if !matches!((manifest.name, *used), ("cluster", "base" | "ratelimit")) {
                 problems.push(format!("{}: must not depend on {used}", manifest.path));
             }
         }

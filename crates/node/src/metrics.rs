@@ -476,7 +476,7 @@ fn of_limits(stats: &cluster::CounterStats) -> Vec<MetricFamily> {
     vec![
         gauge(
             "troop_cluster_limits_windows",
-            "Shared rate-limit counters that this node has a batch of (held), owns or copies (owned)",
+            "Shared rate-limit counters with a batch (held) or a count (owned) on this node",
             windows,
         ),
         total(

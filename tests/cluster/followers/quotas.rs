@@ -355,23 +355,20 @@ fn a_follower_that_crashes_after_an_outage_adds_its_costs_once() {
     assert_eq!(allowed(&follower, &path), LIMIT - 5);
 }
 
-/// `PREVIOUS_TROOP` can have the path of an earlier version's program.
+/// `PREVIOUS_TROOP` can have the path of an earlier version's program, with which a follower may
+/// have to count alone.
 #[test]
-fn members_and_followers_of_two_versions_share_a_limit() {
+fn a_follower_whose_member_has_another_version_allows_at_least_its_share() {
     let previous = std::env::var("PREVIOUS_TROOP").unwrap_or_else(|_| program().to_owned());
-    let mut members = Members::start(Topology::Cluster, &[&previous, program()]);
-    let path = members.add_limit("all", PLUGINS[0]);
-    let current = follower(&members.addresses[..1], &[READ_ONLY]);
-    let address = members.addresses[1].to_string();
-    let earlier = Node::start_program(&previous, &[READ_ONLY, ("cluster_follow", &address)]);
-    wait_for_member(&earlier);
+    for (of_member, of_follower) in [(&*previous, program()), (program(), &*previous)] {
+        let members = Members::start(Topology::Cluster, &[of_member]);
+        let path = members.add_limit("all", PLUGINS[0]);
+        let address = members.addresses[0].to_string();
+        let follower = Node::start_program(of_follower, &[READ_ONLY, ("cluster_follow", &address)]);
 
-    spend(&[&earlier, &current], &path, LIMIT);
-    assert_eq!(allowed(&earlier, &path), 0);
-
-    members.nodes.iter_mut().for_each(stop);
-    for node in [&earlier, &current] {
-        assert_eq!(allowed(node, &path), 0);
+        spend(&[&follower], &path, LIMIT / 2);
+        assert!(allowed(&follower, &path) <= LIMIT / 2);
+        assert_eq!(follower.proxy.get(&path).status, 429);
     }
 }
 

@@ -12,7 +12,7 @@ const PLUGINS: [&str; 5] = [
 
 pub(super) const DEFAULTS: &[ChangedDefault] = &[ChangedDefault {
     name: "shared-limits",
-    behavior: "In a cluster, a limit that names no policy or strategy is shared with its next sync.",
+    behavior: "In a cluster, a limit without a policy or strategy is shared after its next sync.",
     step: "To keep it separate on each node, write local into your file.",
     affected: local_limits_in_a_cluster,
 }];
