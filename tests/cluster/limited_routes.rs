@@ -18,7 +18,7 @@ pub const PLUGINS: [&str; 7] = [
 
 /// Even one node's share of the whole limit is more than the rest.
 const LIMIT: usize = 200;
-const REST: usize = 20;
+pub const REST: usize = 20;
 const YEAR: u64 = 365 * 24 * 3_600;
 const TOKENS_PER_CALL: usize = 100;
 /// Counts travel between nodes within this time, and no metric shows them.
@@ -79,7 +79,9 @@ fn plugins(plugin: &str, url: &str, policy: &Value) -> Vec<Value> {
 struct LimitedRoute {
     plugin: &'static str,
     name: String,
-    /// What the client has got since it had [`REST`] left.
+    /// What the client had left before the fault.
+    rest: usize,
+    /// What it has got since.
     allowed: usize,
 }
 
@@ -130,6 +132,7 @@ impl LimitedRoutes {
             LimitedRoute {
                 plugin,
                 name,
+                rest: LIMIT,
                 allowed: 0,
             }
         });
@@ -139,16 +142,29 @@ impl LimitedRoutes {
         }
     }
 
-    /// Uses all of each limit but the rest, through these nodes in turn.
-    pub fn use_most(&self, proxies: &[Client]) {
-        for route in &self.routes {
+    /// Uses all of each limit but [`REST`], through these nodes in turn. More is left if members
+    /// hold back the share of a follower that has vanished. Returns the largest rest.
+    pub fn use_most(&mut self, proxies: &[Client]) -> usize {
+        for route in &mut self.routes {
             for proxy in proxies.iter().cycle().take(LIMIT - REST) {
-                support::wait_for(&format!("{} is served", route.name), || {
-                    route.is_served(proxy)
-                });
+                // Between two exchanges, a node on a database only allows its share.
+                let mut is_served = route.is_served(proxy);
+                if !is_served && self.has_database {
+                    std::thread::sleep(SPREAD_TIME);
+                    is_served = route.is_served(proxy);
+                }
+
+                if !is_served {
+                    break;
+                }
+                route.rest -= 1;
             }
+            assert!(route.rest <= LIMIT / 2, "{} rejects early", route.name);
         }
+
         std::thread::sleep(SPREAD_TIME);
+        let rests = self.routes.iter().map(|route| route.rest);
+        rests.max().expect("there are routes")
     }
 
     /// Sends requests to these nodes until all of them reject each route.
@@ -173,7 +189,7 @@ impl LimitedRoutes {
     /// Checks the client's total while nodes are out of reach. The owner of a counter may allow the
     /// whole rest before it notices that, and the other nodes their shares.
     pub fn faults_in_outage(&self, proxies: usize) -> Vec<String> {
-        self.faults(|allowed, _| allowed <= 2 * REST + proxies)
+        self.faults(|route, _| route.allowed <= 2 * route.rest + proxies)
     }
 
     /// Checks that the client only gets what it has left after the outage. Each node may round its
@@ -184,14 +200,19 @@ impl LimitedRoutes {
         self.use_up(proxies);
 
         let tolerance = proxies.len() * (1 + usize::from(self.has_database));
-        self.faults(|allowed, at| allowed <= during[at].max(REST) + tolerance)
+        self.faults(|route, at| route.allowed <= during[at].max(route.rest) + tolerance)
     }
 
-    fn faults(&self, is_right: impl Fn(usize, usize) -> bool) -> Vec<String> {
+    fn faults(&self, is_right: impl Fn(&LimitedRoute, usize) -> bool) -> Vec<String> {
         let routes = self.routes.iter().enumerate();
         routes
-            .filter(|(at, route)| !is_right(route.allowed, *at))
-            .map(|(_, it)| format!("{} had {REST} left, but allowed {}", it.name, it.allowed))
+            .filter(|(at, route)| !is_right(route, *at))
+            .map(|(_, it)| {
+                format!(
+                    "{} had {} left, but allowed {}",
+                    it.name, it.rest, it.allowed
+                )
+            })
             .collect()
     }
 

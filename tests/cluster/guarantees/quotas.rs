@@ -42,7 +42,9 @@ pub fn a_silent_member_gives_back_no_used_quota(topology: Topology) {
     let mut clients =
         ["a", "b"].map(|it| LimitedRoutes::add(it, &upstream.url(), has_database(topology), post));
     wait_for_changes(&gateway);
-    clients.iter().for_each(|routes| routes.use_most(&all));
+    for routes in &mut clients {
+        assert_eq!(routes.use_most(&all), limited_routes::REST);
+    }
 
     silent.signal(Signal::SIGSTOP);
     for routes in &mut clients {
