@@ -11,6 +11,17 @@ const LIMIT: usize = 30;
 /// There are enough clients of each kind for each member to own some.
 const CLIENTS: usize = 8;
 
+/// Whether the program in `PREVIOUS_TROOP` has another protocol for limits than this version.
+pub fn previous_counts_apart() -> bool {
+    std::env::var("PREVIOUS_TROOP").is_ok_and(|previous| {
+        let version = std::process::Command::new(previous).arg("version").output();
+        version
+            .expect("the program runs")
+            .stdout
+            .starts_with(b"0.4.")
+    })
+}
+
 /// Returns whether a client's request is allowed. No request may fail.
 fn is_allowed(node: &Node, client: &str) -> bool {
     let status = node.proxy.get(&format!("/limit?apikey={client}")).status;
@@ -69,11 +80,13 @@ fn used_quota_stays_used_at_each_step_of_a_rollout() {
         }
     }
 
-    // The counts of both versions have been added up.
-    for (clients, used) in [(idle, 12), (active, 9)] {
+    // The last member of 0.4.0 has allowed one request of each active client without storing it.
+    let unstored = usize::from(previous_counts_apart());
+    for (clients, used, tolerance) in [(idle, 12, 0), (active, 9, unstored)] {
         for client in clients {
-            let rest = allowed(&replicas.nodes, &client, LIMIT);
-            assert_eq!(used + rest, LIMIT, "{client}");
+            let total = used + allowed(&replicas.nodes, &client, LIMIT);
+            let is_right = (LIMIT..=LIMIT + tolerance).contains(&total);
+            assert!(is_right, "{client} got {total}");
         }
     }
 }

@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use support::{Node, Upstream, free_ports, program, wait_for};
 
+use super::limit_upgrades::previous_counts_apart;
 use super::{agree, nodes, proxies, publish, ready, status, write};
 
 pub(super) const SECRET: &str = "a secret with more than enough characters";
@@ -219,7 +220,12 @@ fn all_replicas_exchange_changes_at_each_step_of_a_rollout() {
             replicas.nodes.insert(0, node);
         }
 
-        replicas.assert_whole(&format!("step-{step}"));
+        let is_mixed = step != 2;
+        if is_mixed && previous_counts_apart() {
+            replicas.until_clean();
+        } else {
+            replicas.assert_whole(&format!("step-{step}"));
+        }
         for (number, writer) in replicas.nodes.iter().enumerate() {
             let path = format!("/consumers/of-{step}-{number}");
             for (method, status) in [("PUT", 200), ("DELETE", 404)] {

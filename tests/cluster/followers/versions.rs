@@ -5,6 +5,7 @@ use serde_json::json;
 use support::{Node, Upstream, free_ports, program, wait_for};
 
 use super::{KEY, WITH_KEY, WRITABLE, link, publish_with_key, wait_for_problem, wait_for_status};
+use crate::limit_upgrades::previous_counts_apart;
 use crate::replicas::SECRET;
 use crate::{agree, nodes, proxies, publish, write};
 
@@ -88,7 +89,7 @@ fn no_change_and_no_count_is_lost_at_any_step_of_a_rollout() {
         wait_for_status(node, WITH_KEY, 200);
     }
 
-    let mut idle_clients = Vec::new();
+    let (mut idle_clients, checks_counts) = (Vec::new(), !previous_counts_apart());
     let upgrade = [0, 3, 1, 2].map(|number| (number, program()));
     let rollback = [2, 1, 3, 0].map(|number| (number, &*previous));
     for (step, (number, next)) in upgrade.into_iter().chain(rollback).enumerate() {
@@ -97,7 +98,7 @@ fn no_change_and_no_count_is_lost_at_any_step_of_a_rollout() {
             client,
             ..Usage::default()
         });
-        for node in &all {
+        for node in all.iter().filter(|_| checks_counts) {
             assert!(active.request(node) && idle.request(node), "step {step}");
         }
         let route = json!({"name": format!("step-{step}"), "paths": [format!("/step-{step}/")]});
@@ -108,7 +109,7 @@ fn no_change_and_no_count_is_lost_at_any_step_of_a_rollout() {
         assert!(node.run(&["stop"]).success);
         node.exit_code();
         assert_eq!(all[0].admin.delete(KEY).status, 204);
-        assert!(active.request(&all[0]), "step {step}");
+        assert!(!checks_counts || active.request(&all[0]), "step {step}");
         all.insert(number, node.restart_program(next, &[]));
         wait_until_members_agree(&all[..2]);
         for node in &all {
@@ -125,12 +126,16 @@ fn no_change_and_no_count_is_lost_at_any_step_of_a_rollout() {
             });
         }
 
-        active.assert_gets_exactly_its_rest(&all);
+        if checks_counts {
+            active.assert_gets_exactly_its_rest(&all);
+        }
         idle_clients.push(idle);
     }
 
     for (step, mut idle) in idle_clients.into_iter().enumerate() {
-        idle.assert_gets_exactly_its_rest(&all);
+        if checks_counts {
+            idle.assert_gets_exactly_its_rest(&all);
+        }
         let path = format!("/step-{step}/");
         assert!(all.iter().all(|node| proxies(node, &path)), "{path}");
     }
