@@ -62,6 +62,31 @@ fn a_node_that_stops_right_after_an_outage_stores_its_counts() {
 
 #[test]
 #[ignore = "needs postgres"]
+fn a_node_divides_a_limit_long_before_a_hanging_query_times_out() {
+    let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
+    let first = server.node(&[]);
+    let service = json!({"name": "s", "url": upstream.url()});
+    first.admin.add("/services", service);
+    (first.admin).add("/services/s/routes", json!({"paths": ["/"]}));
+    let config = json!({"year": 1_000_000, "policy": "cluster"});
+    first.add_plugin("rate-limiting", config);
+
+    let second = server.node(&[("pg_timeout", "600000")]);
+    for (node, total) in [(&first, "1"), (&second, "2")] {
+        assert!(node.proxy.is_ok("/"));
+        wait_for("the count is stored", || stored(&server) == total);
+    }
+
+    let _lock = server.lock("troop_counters");
+    wait_for("the node only allows its half", || {
+        let response = second.proxy.get("/");
+        let remaining = response.header("RateLimit-Remaining").expect("a limit");
+        (400_000..=500_000).contains(&remaining.parse::<u64>().expect("a number"))
+    });
+}
+
+#[test]
+#[ignore = "needs postgres"]
 fn an_alert_is_open_while_only_the_exchange_of_counts_fails() {
     let (server, upstream) = (PostgresServer::start(), Upstream::start("hello"));
     let node = limited_node(&server, &upstream);

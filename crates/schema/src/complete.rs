@@ -343,6 +343,9 @@ fn complete(
     };
     // A stored row that lacks a field keeps the default that it has always had.
     let is_cluster = write != WriteKind::Read && shape.context.has(crate::validate::CLUSTER);
+    // Null would select what the ordinary default does, which is wrong in a cluster.
+    let has_two_defaults = is_cluster && field.default.is_some() && field.cluster_default.is_some();
+    let value = value.filter(|value| !(has_two_defaults && value.is_null()));
     let value = value.or_else(|| field.default_for(is_cluster).cloned());
     let value = match (value, inside) {
         (Some(value), _) => value,

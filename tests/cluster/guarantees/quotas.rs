@@ -69,11 +69,13 @@ pub fn a_limit_without_a_policy_is_shared_and_syncs_without_a_difference(topolog
         {"name": "service-protection", "config": window},
         {"name": "response-ratelimiting", "config": {"limits": {"sms": {"year": 5}}}},
     ]);
-    let local = json!([{"name": "rate-limiting", "config": {"year": 5, "policy": "local"}}]);
-    let services = [("shared", plugins), ("local", local)].map(|(name, plugins)| {
-        json!({"name": name, "url": gateway.upstream.url(), "plugins": plugins,
+    let [local, null] = [json!("local"), Value::Null]
+        .map(|policy| json!([{"name": "rate-limiting", "config": {"year": 5, "policy": policy}}]));
+    let services =
+        [("shared", plugins), ("local", local), ("null", null)].map(|(name, plugins)| {
+            json!({"name": name, "url": gateway.upstream.url(), "plugins": plugins,
             "routes": [{"name": name, "paths": [format!("/{name}")]}]})
-    });
+        });
 
     let (admins, proxies) = (gateway.admins(), gateway.proxies());
     let file = admins[0].prefix().join("kong.json");
@@ -98,7 +100,7 @@ pub fn a_limit_without_a_policy_is_shared_and_syncs_without_a_difference(topolog
         assert!(schema.contains(r#""default":"cluster""#), "{schema}");
     }
 
-    for (path, expected) in [("/shared", 5), ("/local", 5 * proxies.len())] {
+    for (path, expected) in [("/shared", 5), ("/null", 5), ("/local", 5 * proxies.len())] {
         let nodes = proxies.iter().cycle().take(6 * proxies.len());
         let allowed = nodes.filter(|node| node.proxy.is_ok(path));
         assert_eq!(allowed.count(), expected, "{path}");

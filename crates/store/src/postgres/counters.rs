@@ -23,6 +23,8 @@ pub use progress::{CountExchange, CountsByProcess};
 const INTERVAL: Duration = Duration::from_millis(200);
 /// How often a node that has counted requests looks for the others.
 const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(2);
+/// A node that has waited this long for a query counts as cut off, until an exchange succeeds.
+const SLOW_QUERY: Duration = Duration::from_secs(1);
 /// Pause after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of windows per query.
@@ -107,16 +109,19 @@ pub async fn run(
             next_roll_call = Some(began + ROLL_CALL_INTERVAL);
             let mut processes = vec![state.process];
             processes.extend(earlier.keys());
-            let found = call_roll(&server, &mut connection, &processes).await;
+            let query = call_roll(&server, &mut connection, &processes);
+            let found = cut_off_if_slow(query, &set_peers).await;
             exchanged = found.map(|found| peers = found);
         }
 
         if exchanged.is_ok() && !earlier.is_empty() {
-            exchanged = store_earlier(&server, &mut connection, &state, &earlier).await;
+            let query = store_earlier(&server, &mut connection, &state, &earlier);
+            exchanged = cut_off_if_slow(query, &set_peers).await;
         }
         for batch in windows.chunks(BATCH) {
             if exchanged.is_ok() {
-                exchanged = exchange(&server, &mut connection, state.process, batch).await;
+                let query = exchange(&server, &mut connection, state.process, batch);
+                exchanged = cut_off_if_slow(query, &set_peers).await;
             }
             if exchanged.is_err() {
                 for window in batch {
@@ -127,7 +132,7 @@ pub async fn run(
 
         if exchanged.is_ok() && connection.is_some() && cleaned.elapsed() >= CLEAN_INTERVAL {
             cleaned = Instant::now();
-            exchanged = clean(&server, &mut connection).await;
+            exchanged = cut_off_if_slow(clean(&server, &mut connection), &set_peers).await;
         }
         match exchanged {
             Ok(()) => {
@@ -156,6 +161,21 @@ pub async fn run(
             }
         }
     }
+}
+
+/// Waits for a query. A database that hangs causes no error until `pg_timeout`, and each node would
+/// allow the whole rest of a limit in that time.
+async fn cut_off_if_slow<T>(
+    query: impl Future<Output = T>,
+    set_peers: &impl Fn(Option<CountingPeers>),
+) -> T {
+    let mut query = std::pin::pin!(query);
+    if let Ok(result) = tokio::time::timeout(SLOW_QUERY, &mut query).await {
+        return result;
+    }
+
+    set_peers(None);
+    query.await
 }
 
 /// Marks this node's session with an advisory lock, and counts the marked sessions of other nodes.

@@ -54,10 +54,6 @@
 //! twice its timeout. Its first request after a pause waits for at most 100 ms. Once the node has
 //! found that Redis is silent, it reconnects in the background, and requests don't wait for that.
 //!
-//! While Redis is down, a node with a `sync_rate` above 0 continues from the last counts that it
-//! knows. With a `sync_rate` of 0, the node keeps no counts of its own, so it starts counting at
-//! zero.
-//!
 //! With `cluster` and sliding windows, a client's first request in a window waits until the node
 //! knows how many it sent in the previous one. Close to the limit, further requests wait for a
 //! count of all nodes, too.
