@@ -161,6 +161,7 @@ def counters_by_upstream(g):
 def redis_down(g):
     ready(g)
     plugin = g.plugin("response-ratelimiting", "/services/svc", policy="redis", redis=redis_config(port=DEAD, timeout=500), limits={"video": {"minute": 1}}, fault_tolerant=True).json
+    young(5)
     g.keep("tolerated", limits(g.proxy("GET", "/?__header=X-Kong-Limit:video%3D1")))
     g.admin("PATCH", f"/plugins/{plugin['id']}", {"config": {"fault_tolerant": False}})
     g.keep("not tolerated", limits(g.proxy("GET", "/?__header=X-Kong-Limit:video%3D1")))
