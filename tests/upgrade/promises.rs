@@ -37,6 +37,7 @@ fn assert_same(released: &Layout, current: &Layout) {
     // The last release knows these fields, but has no default for them.
     new.retain(|line| !line.ends_with(".allow_other_models: boolean"));
     new.retain(|line| !line.ends_with(".seal_conversations: boolean"));
+    new.retain(|line| !line.ends_with(".config.sync_rate: number"));
 
     // The last release shows the entries of the audit log as they are, with any field.
     new.retain(|line| *line != "audit/1.rbac_user_name: string");
