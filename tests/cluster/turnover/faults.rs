@@ -265,9 +265,10 @@ impl FaultTrial {
         let hung = find(fleet, name);
         let is_member = !hung.role.follows();
         hung.signal(Signal::SIGSTOP);
+        let began = Instant::now();
         self.use_up(routes, Some(name));
         if let Some(admin) = other_member(fleet, name) {
-            self.key.rotate_without(fleet, admin, hung);
+            self.key.rotate_without(fleet, admin, hung, began);
         }
         self.check_invariants(Some(name));
 
@@ -294,13 +295,14 @@ impl FaultTrial {
         fleet
             .network
             .cut(address, others.into_iter().chain([DATABASE]));
+        let began = Instant::now();
         self.use_up(routes, None);
 
         let fleet = &self.trial.fleet;
         let (alone, admin) = (find(fleet, name), other_member(fleet, name));
         self.key.check_revoked(alone);
         self.key
-            .rotate_without(fleet, admin.expect("another member"), alone);
+            .rotate_without(fleet, admin.expect("another member"), alone, began);
 
         // Until nodes have noticed a partition, they can exceed a limit.
         until(&format!("{name} notices the partition"), || {

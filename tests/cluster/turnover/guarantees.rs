@@ -109,10 +109,15 @@ impl RotatedKey {
         self.until_current(fleet, None);
     }
 
-    /// Replaces the key while a node has just begun to hang or to be cut off. No response may claim
-    /// that this node has the change, and all other nodes must get it (guarantees 1, 2 and 6).
-    pub fn rotate_without(&mut self, fleet: &Fleet, admin: &Machine, absent: &Machine) {
-        let began = Instant::now();
+    /// Replaces the key while a node hangs or is cut off, as it has been since `began`. No response
+    /// may claim that it has the change, and all other nodes must get it (guarantees 1, 2 and 6).
+    pub fn rotate_without(
+        &mut self,
+        fleet: &Fleet,
+        admin: &Machine,
+        absent: &Machine,
+        began: Instant,
+    ) {
         for (method, key, _) in self.next_changes() {
             let response = write(admin, method, &key_path(key));
             let is_truthful = if absent.role.follows() || !fleet.is_cluster() {
