@@ -187,6 +187,33 @@ fn without_redis_fault_tolerant_decides_whether_requests_are_allowed() {
 }
 
 #[test]
+#[ignore = "needs redis"]
+fn a_restart_and_an_upgrade_without_redis_renew_no_quota_and_lose_no_cost() {
+    let (mut server, upstream) = (RedisServer::start(), Upstream::start("hello"));
+    let mut node = Node::with_route_to(&upstream, &[]);
+    limited(&node, at(&server), &[]);
+    assert_eq!(limit(&node.proxy.get("/")), (200, Some("4")));
+
+    server.kill();
+    wait_for("the node notices the outage", || {
+        node.metric("troop_redis_connected") == 0.0
+    });
+    assert_eq!(limit(&node.proxy.get("/")), (200, Some("3")));
+    node = node.restart();
+    assert_eq!(limit(&node.proxy.get("/")), (200, Some("2")));
+    let upgrade = node.run(&["upgrade"]);
+    assert!(upgrade.success, "{upgrade:?}");
+    let statuses = [(); 3].map(|()| node.proxy.get("/").status);
+    assert_eq!(statuses, [200, 200, 429]);
+
+    // This server has lost the first request.
+    server.restart();
+    wait_for("Redis has the requests of the outage", || {
+        counted(&server) == Some(4)
+    });
+}
+
+#[test]
 fn every_limit_holds_on_a_node_that_cannot_reach_redis() {
     let [closed] = free_ports();
     let redis = json!({"host": "127.0.0.1", "port": closed.port()});

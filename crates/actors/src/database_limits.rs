@@ -2,7 +2,8 @@
 //!
 //! Requests only use the counts in memory, and never wait. The nodes exchange their counts in the
 //! background, so a limit can be exceeded by what others let through in the meantime. Without the
-//! database, each node only allows its share of what a client has left.
+//! database, each node only allows its share of what a client has left. So that it knows what that
+//! is, nodes announce the long windows whose counts have changed noticeably.
 
 mod inherited;
 
@@ -15,9 +16,10 @@ use ahash::{AHashMap, RandomState};
 use parking_lot::{Mutex, RwLock};
 use troop_base::census::FollowerCensus;
 use troop_base::eviction::{self, EvictionCandidate};
+use troop_followers::limits::QuotaNews;
 use troop_ratelimit::{Counts, Division, SharedCounters, TakeRequest, TakeResponse, Window};
 use troop_runtime::services::counters::Moment;
-use troop_store::postgres::{CountExchange, CountingPeers, PostgresStore, SharedWindow};
+use troop_store::postgres::{CountExchange, CountingPeers, NodeCounters, PostgresStore, SharedWindow};
 
 use self::inherited::InheritedCounts;
 pub use self::inherited::KnownCounts;
@@ -38,8 +40,7 @@ pub type SavedCount = (u128, (u64, i64));
 
 /// A window that this node has used.
 struct OpenWindow {
-    limit: u64,
-    group: u32,
+    window: Window,
     counts: Arc<SharedWindow>,
     /// The share of the followers and other nodes that are cut off.
     held_back: i64,
@@ -49,7 +50,7 @@ impl OpenWindow {
     /// The count times its share of the limit, in millionths. Both large quotas and small ones that
     /// are used up are worth keeping.
     fn weight(&self) -> i64 {
-        (1e6 * (total(&self.counts) as f64).powi(2) / self.limit.max(1) as f64) as i64
+        (1e6 * (total(&self.counts) as f64).powi(2) / self.window.limit.max(1) as f64) as i64
     }
 }
 
@@ -93,22 +94,19 @@ impl Default for DatabaseLimits {
 }
 
 impl DatabaseLimits {
-    /// Starts exchanging counts with the other nodes.
-    pub fn start(store: &PostgresStore) -> Arc<Self> {
+    /// Starts exchanging counts with the other nodes. The totals that it reads go to `news`.
+    pub fn start(store: &PostgresStore, news: Arc<QuotaNews>) -> Arc<Self> {
         let exchange = Arc::<CountExchange>::default();
         let limits = Arc::new(Self {
             exchange: Some(Arc::clone(&exchange)),
             ..Self::default()
         });
 
-        let (counting, dividing) = (Arc::clone(&limits), Arc::clone(&limits));
-        let take_used = move || {
-            let used = counting.take_used(SystemTime::now().into());
-            (counting.has_added).fetch_or(!used.is_empty(), Ordering::Release);
-            used
+        let counts = AnnouncedCounts {
+            limits: Arc::clone(&limits),
+            news,
         };
-        let set_peers = move |peers| dividing.set_peers(peers);
-        store.share_counters(exchange, take_used, set_peers);
+        store.share_counters(exchange, counts);
         limits
     }
 
@@ -166,7 +164,7 @@ impl DatabaseLimits {
     /// The counts of a window, and what is held back of its limit. This opens it if necessary.
     fn open(&self, window: &Window) -> (Arc<SharedWindow>, i64) {
         let shard = self.shard(window.id);
-        if let Some(open) = (shard.read().get(&window.id)).filter(|it| it.limit == window.limit) {
+        if let Some(open) = (shard.read().get(&window.id)).filter(|it| it.window == *window) {
             return (Arc::clone(&open.counts), open.held_back);
         }
 
@@ -178,7 +176,7 @@ impl DatabaseLimits {
         let open = open.or_insert_with(|| self.first_counts(window));
 
         // The configuration may have changed.
-        if std::mem::replace(&mut open.limit, window.limit) != window.limit {
+        if std::mem::replace(&mut open.window, *window).limit != window.limit {
             open.held_back = self.share_of_cut_off(window.limit, total(&open.counts));
         }
         (Arc::clone(&open.counts), open.held_back)
@@ -228,9 +226,9 @@ impl DatabaseLimits {
     /// Divides the rest of each window anew.
     fn hold_shares_back(&self) {
         for shard in &self.shards {
-            for window in shard.write().values_mut() {
-                let share = self.share_of_cut_off(window.limit, total(&window.counts));
-                window.held_back = share.max(self.still_held_back(window.held_back));
+            for open in shard.write().values_mut() {
+                let share = self.share_of_cut_off(open.window.limit, total(&open.counts));
+                open.held_back = share.max(self.still_held_back(open.held_back));
             }
         }
     }
@@ -272,8 +270,7 @@ impl DatabaseLimits {
 
         let share = self.share_of_cut_off(window.limit, divided_at);
         OpenWindow {
-            limit: window.limit,
-            group: window.group,
+            window: *window,
             counts,
             held_back: share.max(held_back),
         }
@@ -281,10 +278,10 @@ impl DatabaseLimits {
 
     /// Drops the least used windows of the plugin that has the most.
     fn evict(&self, shard: &mut WindowShard) {
-        let candidates = shard.iter().map(|(key, window)| EvictionCandidate {
+        let candidates = shard.iter().map(|(key, open)| EvictionCandidate {
             key: *key,
-            group: window.group,
-            weight: window.weight(),
+            group: open.window.group,
+            weight: open.weight(),
         });
         for key in eviction::choose(candidates, eviction::excess(shard.len(), MAX_WINDOWS)) {
             shard.remove(&key);
@@ -323,6 +320,34 @@ impl DatabaseLimits {
 
     fn shard(&self, id: u128) -> &RwLock<WindowShard> {
         &self.shards[self.hasher.hash_one(id) as usize % SHARDS]
+    }
+}
+
+/// A node's side of the exchange through PostgreSQL.
+struct AnnouncedCounts {
+    limits: Arc<DatabaseLimits>,
+    news: Arc<QuotaNews>,
+}
+
+impl NodeCounters for AnnouncedCounts {
+    fn take_used(&self) -> Vec<Arc<SharedWindow>> {
+        let used = self.limits.take_used(SystemTime::now().into());
+        (self.limits.has_added).fetch_or(!used.is_empty(), Ordering::Release);
+        used
+    }
+
+    fn set_peers(&self, peers: Option<CountingPeers>) {
+        self.limits.set_peers(peers);
+    }
+
+    fn note_exchanged(&self, windows: &[Arc<SharedWindow>]) {
+        for counts in windows {
+            let shard = self.limits.shard(counts.name);
+            let window = shard.read().get(&counts.name).map(|open| open.window);
+            if let Some(window) = window {
+                self.news.note(window, total(counts));
+            }
+        }
     }
 }
 
@@ -445,7 +470,7 @@ mod tests {
     fn left(limits: &DatabaseLimits) -> Option<i64> {
         let shard = limits.shard(7).read();
         let open = shard.get(&7)?;
-        Some(open.limit as i64 - total(&open.counts) - open.held_back)
+        Some(open.window.limit as i64 - total(&open.counts) - open.held_back)
     }
 
     /// Other windows in the same shard.

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
+use troop_followers::limits::QuotaNews;
 use troop_plugin::Services;
 use troop_runtime::services::disk_cache::DiskCache;
 use troop_store::postgres::PostgresStore;
@@ -38,7 +39,7 @@ impl SavedLimits {
 
     /// The same for a node on PostgreSQL, which also starts exchanging counts with the database.
     pub async fn start_with(services: &Services, postgres: &Arc<PostgresStore>) -> Arc<Self> {
-        let limits = DatabaseLimits::start(postgres);
+        let limits = DatabaseLimits::start(postgres, QuotaNews::of(services));
         let saved = services.disk_cache.load(POSTGRES_KEY).await;
         let has_unsent = saved.is_some_and(|saved| limits.restore(&saved));
 

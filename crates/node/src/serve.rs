@@ -15,6 +15,7 @@ use troop_admin::server::{AdminServer, RunningServer};
 use troop_admin_core::context::AdminContext;
 use troop_monitoring::model_usage::keeper;
 use troop_plugin::Services;
+use troop_runtime::services::redis_outage::RedisOutage;
 
 use crate::allocator::{return_free_memory, return_free_memory_of_pool};
 use crate::cluster::{self, RENEW_EVERY};
@@ -246,6 +247,7 @@ pub async fn save_state(
     usage::save_now(admin, save_usage).await;
     keeper::finish(&admin.services).await;
     crate::sharing::finish(&admin.services).await;
+    RedisOutage::of(&admin.services).finish().await;
     if let Some(limits) = limits {
         limits.finish().await;
     }

@@ -34,7 +34,7 @@ struct FollowerParts {
     exchange: OnceLock<Arc<MemberExchange>>,
 }
 
-/// The context of a member that accepts followers.
+/// The context of a member that announces counts.
 #[derive(Default)]
 struct MemberContext(OnceLock<Weak<AdminContext>>);
 
@@ -72,11 +72,8 @@ pub async fn start(
     if let Some(followers) = context.running.followers() {
         exchange::serve(context, followers);
         actix_rt::spawn(releases::exchange_regularly(Arc::downgrade(context)));
-        let member = services.shared.get(MemberContext::default);
-        let _ = member.0.set(Arc::downgrade(context));
         if let Some(quota) = services.quota.get() {
             limits::member::serve(followers, Arc::clone(quota), services);
-            actix_rt::spawn(quotas::announce_regularly(Arc::downgrade(context)));
         }
         if context.options.respects_owners {
             actix_rt::spawn(share_endpoints(
@@ -84,6 +81,12 @@ pub async fn start(
                 Arc::clone(upstreams),
             ));
         }
+    }
+
+    if context.running.followers().is_some() || context.database.is_some() {
+        let member = services.shared.get(MemberContext::default);
+        let _ = member.0.set(Arc::downgrade(context));
+        actix_rt::spawn(quotas::announce_regularly(Arc::downgrade(context)));
     }
 
     let parts = follower_parts(services);

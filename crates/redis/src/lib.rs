@@ -99,7 +99,7 @@ impl RedisConnections {
             .await
             .is_err()
         {
-            tracing::warn!("redis does not respond; the latest rate-limit counts are lost");
+            tracing::warn!("redis does not respond; the latest rate-limit counts may be lost");
         }
     }
 

@@ -1,5 +1,5 @@
-//! Prepares the followers of all members for an outage, in which they divide the rest of each limit
-//! among themselves. For that, they need the counts and the number of nodes.
+//! Prepares followers, and nodes on PostgreSQL, for an outage in which they divide the rest of each
+//! limit among themselves. For that, they need the counts and the number of nodes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -14,7 +14,7 @@ use troop_ratelimit::KnownCount;
 use super::{KnownFollower, exchange, is_proxy};
 use crate::all_nodes::NodeQuery;
 use crate::context::AdminContext;
-use crate::peers::{self, Audience};
+use crate::peers;
 
 /// How often a member sends one notice with counts.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -23,7 +23,7 @@ const MAX_LAST_NOTICES: usize = 32;
 /// Followers learn the number of nodes at once if it has changed by one part in this many.
 const NOTICEABLE_CHANGE: usize = 8;
 
-/// Tells the other members what clients have used through the sender's followers.
+/// Tells the other members what clients have used.
 #[derive(Serialize, Deserialize)]
 pub struct QuotaAnnouncement(Vec<KnownCount>);
 
@@ -32,8 +32,15 @@ impl NodeQuery for QuotaAnnouncement {
     type Response = ();
 
     fn respond(self, context: &AdminContext) {
-        if context.running.followers().is_some() {
-            QuotaNews::of(&context.services).merge(self.0);
+        let (has_followers, services) = (context.running.followers().is_some(), &context.services);
+        let reads_database = context.database.is_some() && (has_followers || is_proxy(context));
+
+        // Adding nothing makes the next exchange read the window's count.
+        if let Some(counters) = services.quota.get().filter(|_| reads_database) {
+            self.0.iter().for_each(|it| counters.add(&it.window, 0));
+        }
+        if has_followers || reads_database {
+            QuotaNews::of(services).merge(self.0);
         }
     }
 }
@@ -80,7 +87,7 @@ pub(super) fn take_census(context: &AdminContext, serving: &[&KnownFollower]) {
     });
 }
 
-/// Runs on a member that accepts followers, until it stops.
+/// Runs on a member that accepts followers or uses PostgreSQL, until it stops.
 pub async fn announce_regularly(context: Weak<AdminContext>) {
     let mut announced_nodes = 0;
     loop {
@@ -88,18 +95,17 @@ pub async fn announce_regularly(context: Weak<AdminContext>) {
         let Some(context) = context.upgrade() else {
             return;
         };
-        let Some(followers) = context.running.followers() else {
-            return;
-        };
 
-        let nodes = proxying_nodes(&context);
-        if nodes.abs_diff(announced_nodes) > announced_nodes / NOTICEABLE_CHANGE {
+        let (followers, nodes) = (context.running.followers(), proxying_nodes(&context));
+        if let Some(followers) = followers
+            && nodes.abs_diff(announced_nodes) > announced_nodes / NOTICEABLE_CHANGE
+        {
             announced_nodes = nodes;
             exchange::announce_news(followers);
         }
 
         // A silent member must not delay the next notice.
-        if let Some(quotas) = QuotaNews::of(&context.services).announce(followers) {
+        if let Some(quotas) = QuotaNews::of(&context.services).announce(followers.map(Arc::as_ref)) {
             tokio::spawn(tell_members(Arc::clone(&context), quotas));
         }
     }
@@ -107,17 +113,13 @@ pub async fn announce_regularly(context: Weak<AdminContext>) {
 
 /// Announces what is left to announce. Call it before the member disconnects its followers.
 pub async fn finish(context: Arc<AdminContext>) {
-    let Some(followers) = context.running.followers() else {
-        return;
-    };
-
-    let news = QuotaNews::of(&context.services);
-    let notices = std::iter::from_fn(|| news.announce(followers)).take(MAX_LAST_NOTICES);
+    let (followers, news) = (context.running.followers(), QuotaNews::of(&context.services));
+    let notices = std::iter::from_fn(|| news.announce(followers.map(Arc::as_ref))).take(MAX_LAST_NOTICES);
     join_all(notices.map(|quotas| tell_members(Arc::clone(&context), quotas))).await;
 }
 
 async fn tell_members(context: Arc<AdminContext>, quotas: Vec<KnownCount>) {
     if !quotas.is_empty() {
-        let _ = peers::call(&context, &QuotaAnnouncement(quotas), Audience::All).await;
+        peers::tell(&context, QuotaAnnouncement(quotas)).await;
     }
 }

@@ -40,6 +40,10 @@ impl Peers for DatabasePeers {
         Ok(replies.map(|(id, body)| (node_id(id), body)).collect())
     }
 
+    async fn tell(&self, request: EncodedRequest) -> Result<(), PostgresError> {
+        self.table.tell(&request.topic, &request.body).await
+    }
+
     fn serve(&self, context: &Arc<AdminContext>, requests: &[RequestEntry]) {
         let handler = RequestHandler::new(context, requests);
         let respond = move |topic: String, body: Vec<u8>| {

@@ -42,6 +42,11 @@ pub trait Peers: Send + Sync {
         Ok(BTreeMap::new())
     }
 
+    /// Sends a request whose responses don't matter. Handlers use the typed [`tell`].
+    async fn tell(&self, request: EncodedRequest) -> Result<(), PostgresError> {
+        self.call(request).await.map(drop)
+    }
+
     /// From now on, responds to the requests of other members.
     fn serve(&self, _context: &Arc<AdminContext>, _requests: &[RequestEntry]) {}
 
@@ -135,6 +140,18 @@ pub struct EncodedRequest {
     uses_database: bool,
 }
 
+impl EncodedRequest {
+    fn of<R: PeerRequest>(request: &R, audience: Audience) -> Self {
+        Self {
+            topic: R::topic(),
+            body: request.encode(),
+            timeout: request.timeout(),
+            audience,
+            uses_database: R::USES_DATABASE,
+        }
+    }
+}
+
 pub type EncodedReplies = BTreeMap<NodeId, Vec<u8>>;
 
 /// The members that have responded in time. A reply is `None` if it can't be read.
@@ -148,13 +165,7 @@ pub fn call<R: PeerRequest>(
     audience: Audience,
 ) -> impl Future<Output = Result<Replies<R::Reply>, PostgresError>> + Send + use<R> {
     let peers = Arc::clone(&context.peers);
-    let request = EncodedRequest {
-        topic: R::topic(),
-        body: request.encode(),
-        timeout: request.timeout(),
-        audience,
-        uses_database: R::USES_DATABASE,
-    };
+    let request = EncodedRequest::of(request, audience);
 
     async move {
         let mut replies = BTreeMap::new();
@@ -163,6 +174,14 @@ pub fn call<R: PeerRequest>(
             replies.insert(node, reply.await);
         }
         Ok(replies)
+    }
+}
+
+/// Sends news to all members that are connected, also to those that share a database.
+pub async fn tell<R: PeerRequest<Reply = ()>>(context: &AdminContext, news: R) {
+    let request = EncodedRequest::of(&news, Audience::All);
+    if let Err(error) = context.peers.tell(request).await {
+        tracing::debug!(%error, topic = R::topic(), "cannot tell the other nodes");
     }
 }
 

@@ -17,7 +17,8 @@ use crate::{CallError, ConnectedMember, Followers, MemberLink};
 const MISSED_BEFORE_END: u64 = 60_000;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// On a member: the counts in its responses to followers, and in those of other members.
+/// On a member: the counts that it has told followers or read from PostgreSQL, and those that
+/// other members have announced.
 #[derive(Default)]
 pub struct QuotaNews {
     used: Mutex<KnownCounts>,
@@ -42,8 +43,8 @@ impl QuotaNews {
         });
     }
 
-    /// Notes what was used after a decision.
-    pub(super) fn note(&self, window: Window, used: i64) {
+    /// Notes what was used after a decision, or after an exchange with PostgreSQL.
+    pub fn note(&self, window: Window, used: i64) {
         let at = now();
         if window.is_long() && self.used.lock().note(KnownCount { window, used, at }) {
             self.queue(window.id, true);
@@ -75,7 +76,7 @@ impl QuotaNews {
 
     /// Sends one notice with news to this member's followers. Returns what the other members need
     /// of it, or `None` if there is no news.
-    pub fn announce(&self, followers: &Followers) -> Option<Vec<KnownCount>> {
+    pub fn announce(&self, followers: Option<&Followers>) -> Option<Vec<KnownCount>> {
         let mut unsent = self.unsent.lock();
         let taken: Vec<_> = unsent.extract_if(|_, _| true).take(MAX_QUOTAS).collect();
         drop(unsent);
@@ -89,7 +90,9 @@ impl QuotaNews {
             all.extend(quota);
             for_members.extend(quota.filter(|_| is_for_members));
         }
-        followers.notify_all(QUOTAS_TOPIC, &messages::encode(&all));
+        if let Some(followers) = followers {
+            followers.notify_all(QUOTAS_TOPIC, &messages::encode(&all));
+        }
         Some(for_members)
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use schema::Violations;
 use troop_plugin::{Env, Services};
-use troop_ratelimit::Outage;
 use troop_runtime::services::counters::Counters;
 use troop_runtime::services::redis::{RedisClient, RedisServers};
 use troop_runtime::services::redis_counters::SyncedCounters;
+use troop_runtime::services::redis_outage::RedisOutage;
 
 use crate::redis_options::RedisOptions;
 
@@ -32,8 +32,7 @@ pub struct RedisStore {
     /// that wait for the end of an outage.
     pub(super) synced: Arc<SyncedCounters>,
     pub(super) is_synced: bool,
-    /// All limits of a node that use Redis share this.
-    pub(super) outage: Arc<Outage>,
+    pub(super) outage: Arc<RedisOutage>,
     services: Arc<Services>,
 }
 
@@ -57,11 +56,15 @@ impl CounterStore {
             Some("redis") => {
                 let servers = servers()?;
                 let period = sync_period.unwrap_or(RETRY_PERIOD);
+                let synced = servers.synced_counters(services, period)?;
+                let outage = RedisOutage::of(services);
+                outage.register(&servers, &synced);
+
                 Self::Redis(RedisStore {
                     client: servers.client(services)?,
-                    synced: servers.synced_counters(services, period)?,
+                    synced,
                     is_synced: sync_period.is_some(),
-                    outage: services.shared.get(Outage::default),
+                    outage,
                     services: Arc::clone(services),
                 })
             }

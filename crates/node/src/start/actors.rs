@@ -23,6 +23,7 @@ use troop_runtime::services::files::LogFiles;
 use troop_runtime::services::handover::Handover;
 use troop_runtime::services::http::HttpClient;
 use troop_runtime::services::network::Network;
+use troop_runtime::services::redis_outage::RedisOutage;
 use troop_runtime::services::tasks::Tasks;
 use troop_runtime::services::traffic::TrafficHistory;
 use troop_runtime::services::upstream_limits::UpstreamLimits;
@@ -113,6 +114,7 @@ impl Actors {
         );
         let network = options::network(resolver.clone(), &defaults);
         let services = new_services(settings, log, &arbiter, node, network, &redis);
+        RedisOutage::restore(&services).await;
         let handover = Handover::of(&services);
         handover
             .inherit(inherited.states, &services.disk_cache)

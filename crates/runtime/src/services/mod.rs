@@ -26,6 +26,7 @@ pub mod recent_requests;
 pub mod redact;
 pub mod redis;
 pub mod redis_counters;
+pub mod redis_outage;
 pub mod releases;
 pub mod secret_fields;
 pub mod shared_state;

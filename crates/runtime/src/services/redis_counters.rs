@@ -523,6 +523,12 @@ impl SyncedCounters {
         due
     }
 
+    /// Removes the changes that Redis doesn't have yet, and returns them.
+    pub(super) fn take_unsent(&self) -> impl Iterator<Item = (RedisCounter, i64)> + use<> {
+        let changed = self.take_used().into_iter().filter(|used| used.unsent != 0);
+        changed.map(|used| (used.counter, used.unsent))
+    }
+
     /// Handles a counter whose synchronization failed. Keeps its change if Redis has certainly not
     /// applied it.
     fn restore(&self, used: &UsedCounter, is_unsent: bool) {
@@ -538,8 +544,7 @@ impl SyncedCounters {
 
 impl Drop for SyncedCounters {
     fn drop(&mut self) {
-        let changed = self.take_used().into_iter().filter(|used| used.unsent != 0);
-        let increments = changed.map(|used| used.counter.increment_command(used.unsent));
+        let increments = (self.take_unsent()).map(|(counter, cost)| counter.increment_command(cost));
         self.enqueue(increments.collect());
         self.changed.notify_one();
     }

@@ -82,21 +82,27 @@ impl SharedWindow {
     }
 }
 
-/// Exchanges counts for as long as the node runs. `take_used` returns the windows that were used
-/// since the last time. `set_peers` is told about the other nodes, or gets `None` if this one is
-/// cut off.
-pub async fn run(
-    server: PostgresServer,
-    state: Arc<CountExchange>,
-    take_used: impl Fn() -> Vec<Arc<SharedWindow>>,
-    set_peers: impl Fn(Option<CountingPeers>),
-) {
+/// The counts in a node's memory.
+pub trait NodeCounters: Send + Sync + 'static {
+    /// The windows that were used since the last call.
+    fn take_used(&self) -> Vec<Arc<SharedWindow>>;
+
+    /// Notes the other nodes that count. Without them, this one is cut off.
+    fn set_peers(&self, peers: Option<CountingPeers>);
+
+    /// Notes that these windows now have the counts of all nodes.
+    fn note_exchanged(&self, windows: &[Arc<SharedWindow>]);
+}
+
+/// Exchanges counts for as long as the node runs.
+pub async fn run(server: PostgresServer, state: Arc<CountExchange>, counters: impl NodeCounters) {
+    let set_peers = |peers| counters.set_peers(peers);
     let (mut peers, mut next_roll_call) = (CountingPeers::default(), None::<Instant>);
     let (mut connection, mut cleaned, mut failures) = (None, Instant::now(), 0);
     loop {
         tokio::time::sleep(INTERVAL).await;
         let began = Instant::now();
-        let (windows, earlier) = (take_used(), state.earlier.lock().clone());
+        let (windows, earlier) = (counters.take_used(), state.earlier.lock().clone());
         if !earlier.is_empty() {
             next_roll_call = Some(began);
         } else if !windows.is_empty() {
@@ -123,7 +129,9 @@ pub async fn run(
                 let query = exchange(&server, &mut connection, state.process, batch);
                 exchanged = cut_off_if_slow(query, &set_peers).await;
             }
-            if exchanged.is_err() {
+            if exchanged.is_ok() {
+                counters.note_exchanged(batch);
+            } else {
                 for window in batch {
                     window.is_used.store(true, Ordering::Release);
                 }

@@ -41,7 +41,7 @@ use self::server::PostgresServer;
 use super::embedded::position::Position;
 use super::{EmbeddedStore, HistoryLimits, Store, StoreError, StoredRows};
 pub use commands::CommandTable;
-pub use counters::{CountExchange, CountingPeers, CountsByProcess, OpenCount, SharedWindow};
+pub use counters::{CountExchange, CountingPeers, CountsByProcess, NodeCounters, OpenCount, SharedWindow};
 pub use error::PostgresError;
 pub use health::PostgresHealth;
 pub use kong::KongDatabase;
@@ -240,23 +240,11 @@ impl PostgresStore {
         }
     }
 
-    /// Starts exchanging the counts of rate limits with other nodes. `take_used` returns the
-    /// windows that were used since the last time. `set_peers` is regularly told about the other
-    /// nodes that count, and gets `None` if this node is cut off.
-    pub fn share_counters(
-        &self,
-        state: Arc<CountExchange>,
-        take_used: impl Fn() -> Vec<Arc<SharedWindow>> + Send + Sync + 'static,
-        set_peers: impl Fn(Option<CountingPeers>) + Send + Sync + 'static,
-    ) {
+    /// Starts exchanging the counts of rate limits with other nodes.
+    pub fn share_counters(&self, state: Arc<CountExchange>, counters: impl NodeCounters) {
         if let Some(runtime) = &self.runtime {
             runtime.spawn(counters::make_durable(self.server.clone()));
-            runtime.spawn(counters::run(
-                self.server.clone(),
-                state,
-                take_used,
-                set_peers,
-            ));
+            runtime.spawn(counters::run(self.server.clone(), state, counters));
         }
     }
 

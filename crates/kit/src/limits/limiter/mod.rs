@@ -8,7 +8,7 @@ mod redis;
 mod shared;
 
 pub use troop_ratelimit::Counts;
-use troop_ratelimit::{Limit, TakeRequest, TakeResponse, Window};
+use troop_ratelimit::{TakeRequest, TakeResponse};
 use troop_runtime::services::counters::{CounterKey, Moment, Period, Periods};
 
 use super::store::CounterStore;
@@ -225,39 +225,6 @@ impl Limiter {
     /// This node's key for all windows of a limit.
     fn key(&self, client: &Identifier<'_>, limit: &WindowLimit) -> CounterKey {
         self.options.scope.key(client, &limit.name)
-    }
-
-    /// A request for this limiter's windows. `id_of` gets each one's limit, key and time.
-    fn request(
-        &self,
-        client: &Identifier<'_>,
-        client_hash: u32,
-        (cost, now): (Cost, Moment),
-        id_of: impl Fn(&WindowLimit, CounterKey, WindowSpan) -> u128,
-    ) -> TakeRequest {
-        let limits = self.limits.iter().map(|limit| {
-            let key = self.key(client, limit);
-            let window = |span: WindowSpan| Window {
-                id: id_of(limit, key.within(span.period, span.start), span),
-                group: key.group(),
-                client: Some(client_hash),
-                limit: limit.max,
-                start: span.start.0,
-                end: span.expiry.0,
-            };
-            Limit {
-                window: window(limit.span(now)),
-                previous: (self.previous_window(limit, now)).map(|it| window(it.into())),
-            }
-        });
-
-        TakeRequest {
-            limits: limits.collect(),
-            cost: cost.amount.min(TakeRequest::MAX_COST.cast_unsigned()),
-            at: now.0,
-            has_penalty: cost.has_penalty,
-            is_estimate: self.options.has_estimates,
-        }
     }
 
     fn indexed(&self, response: TakeResponse) -> Taken {

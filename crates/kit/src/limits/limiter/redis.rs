@@ -71,14 +71,14 @@ impl Limiter {
 
         let is_unsent = match result {
             Ok(response) => {
-                store.outage.note(&asked.request, &response);
+                store.outage.shares.note(&asked.request, &response);
                 return Some(response);
             }
             Err(is_unsent) => is_unsent,
         };
 
         let (nodes, is_tolerant) = (store.nodes(), self.options.is_fault_tolerant);
-        let (response, counted) = match store.outage.take(&asked.request, nodes, is_tolerant) {
+        let (response, counted) = match store.outage.shares.take(&asked.request, nodes, is_tolerant) {
             OutageDecision::Undecided => return None,
             OutageDecision::Exhausted(response) => (response, 0),
             OutageDecision::Share(response) => {
@@ -162,7 +162,7 @@ impl Limiter {
         let mut asked = self.redis_request(client, NO_COST, at);
         let mut is_in_outage = false;
         for window in asked.request.windows() {
-            let mut known = store.outage.known.lock();
+            let mut known = store.outage.shares.known.lock();
             known.add(*window, amount, at.0);
             is_in_outage |= known.is_decided_alone(window);
         }
@@ -205,9 +205,8 @@ impl Limiter {
             previous.extend(self.previous_window(limit, now).map(counter));
         }
 
-        // No other node sees these IDs, so the local keys will do.
         RedisRequest {
-            request: self.request(client, 0, (cost, now), |_, key, _| key.to_bits()),
+            request: self.shared_request(client, cost, now),
             current,
             previous,
         }

@@ -2,10 +2,10 @@
 
 use std::cell::RefCell;
 
-use troop_ratelimit::TakeRequest;
+use troop_ratelimit::{Limit, TakeRequest, Window};
 use troop_runtime::services::counters::{CounterKey, Moment, Period};
 
-use super::{Cost, Limiter};
+use super::{Cost, Limiter, WindowSpan};
 use crate::limits::Identifier;
 
 /// A worker remembers two to the power of this many IDs.
@@ -48,10 +48,31 @@ impl Limiter {
         });
 
         let client_hash = (client_hash as u32).max(1);
-        self.request(client, client_hash, (cost, now), |limit, key, span| {
-            remembered(key, || {
-                scope.shared_name(client, &limit.name, span.period, span.start)
-            })
-        })
+
+        let limits = self.limits.iter().map(|limit| {
+            let key = self.key(client, limit);
+            let window = |span: WindowSpan| Window {
+                id: remembered(key.within(span.period, span.start), || {
+                    scope.shared_name(client, &limit.name, span.period, span.start)
+                }),
+                group: key.group(),
+                client: Some(client_hash),
+                limit: limit.max,
+                start: span.start.0,
+                end: span.expiry.0,
+            };
+            Limit {
+                window: window(limit.span(now)),
+                previous: (self.previous_window(limit, now)).map(|it| window(it.into())),
+            }
+        });
+
+        TakeRequest {
+            limits: limits.collect(),
+            cost: cost.amount.min(TakeRequest::MAX_COST.cast_unsigned()),
+            at: now.0,
+            has_penalty: cost.has_penalty,
+            is_estimate: self.options.has_estimates,
+        }
     }
 }

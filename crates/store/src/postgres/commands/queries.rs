@@ -19,6 +19,9 @@ use crate::postgres::{PostgresError, connected};
 /// How long the rows stay that their query's sender has missed.
 const LEFTOVER_TTL: Duration = Duration::from_secs(60);
 
+/// The ID of the queries that get no response.
+const NOTICE: Uuid = Uuid::nil();
+
 /// Gets the topic and the body of a query, and returns the response.
 type RespondToQuery = Box<dyn Fn(String, Vec<u8>) -> BoxFuture<'static, Vec<u8>> + Send + Sync>;
 
@@ -76,16 +79,37 @@ impl CommandTable {
 
         // The task cleans up even if the caller no longer waits.
         let (table, query) = (Arc::clone(self), Uuid::new_v4());
+        let message = self.query_message(query, topic, body);
+        let asking = async move { table.run_query(query, message, &asked, limit).await };
+        let responses = self.runtime.spawn(asking).await;
+        responses.unwrap_or(Err(PostgresError::Unconfirmed))
+    }
+
+    /// Sends a query to which no node responds.
+    pub async fn tell(self: &Arc<Self>, topic: &str, body: &[u8]) -> Result<(), PostgresError> {
+        if let Some(error) = self.health.known_outage(self.server.timeout) {
+            return Err(error);
+        }
+        if self.peers.is_empty() {
+            return Ok(());
+        }
+
+        let (table, message) = (Arc::clone(self), self.query_message(NOTICE, topic, body));
+        let telling = self.runtime.spawn(async move {
+            let number = table.store(&message.into_row()).await?;
+            table.delete_rows(number, Vec::new()).await
+        });
+        telling.await.unwrap_or(Err(PostgresError::Unconfirmed))
+    }
+
+    fn query_message(&self, query: Uuid, topic: &str, body: &[u8]) -> TableMessage {
         let body = (self.server.encryption).seal_bytes((topic, query.as_bytes()), body.into());
-        let message = TableMessage::Query {
+        TableMessage::Query {
             query,
             sender: self.peers.process,
             topic: topic.to_owned(),
             body: STANDARD.encode(body),
-        };
-        let asking = async move { table.run_query(query, message, &asked, limit).await };
-        let responses = self.runtime.spawn(asking).await;
-        responses.unwrap_or(Err(PostgresError::Unconfirmed))
+        }
     }
 
     /// Stores a query, and waits for the responses. `asked` has the nodes' IDs by their processes.
@@ -107,7 +131,8 @@ impl CommandTable {
         open.send_modify(|all| responses = all.remove(&query));
 
         let (number, responses) = (stored?, responses.unwrap_or_default());
-        let rows: Vec<i64> = responses.values().map(|(row, _)| *row).collect();
+        let rows = responses.values().map(|(row, _)| *row);
+        let rows: Vec<i64> = rows.chain([number]).collect();
         tokio::spawn(async move {
             if let Err(error) = self.delete_rows(number, rows).await {
                 tracing::debug!(%error, "cannot delete a query; the next one will");
@@ -120,16 +145,16 @@ impl CommandTable {
         Ok(by_node.collect())
     }
 
-    /// Deletes the rows of a query and of its responses, and the leftovers of earlier ones. The
-    /// table's last row stays, because the next one must get a higher number.
-    async fn delete_rows(&self, query: i64, responses: Vec<i64>) -> Result<(), PostgresError> {
+    /// Deletes these rows, and the leftovers from before a query. The table's last row stays,
+    /// because the next one must get a higher number.
+    async fn delete_rows(&self, query: i64, rows: Vec<i64>) -> Result<(), PostgresError> {
         let delete = sqlx::query(
             "DELETE FROM troop_commands WHERE node = $1::uuid \
-             AND (number = $2 OR number = ANY ($3) OR number < $2 - $4) \
+             AND (number = ANY ($3) OR number < $2 - $4) \
              AND number < (SELECT max(number) FROM troop_commands)",
         );
         let delete = delete.bind(QUERY_ROWS.to_string()).bind(query);
-        let delete = delete.bind(responses).bind(LEFTOVER_TTL.as_micros() as i64);
+        let delete = delete.bind(rows).bind(LEFTOVER_TTL.as_micros() as i64);
 
         let mut slot = self.connection.lock().await;
         let connection = connected(&mut slot, &self.server).await?;
@@ -164,6 +189,10 @@ impl CommandTable {
                     Vec::new()
                 }
             };
+            if query == NOTICE {
+                return;
+            }
+
             let message = TableMessage::Response {
                 query,
                 sender: table.peers.process,
