@@ -70,6 +70,7 @@
     ["plugins", "Plugins", "plugins", "plugins"],
     ["certificates", "Certificates & keys", "keys", "certificates"],
     ["requests", "Requests", "requests"],
+    ["usage", "Usage", "usage"],
     ["changes", "Changes", "changes"],
     ["cluster", isClustered ? "Cluster" : "Node", "cluster"],
     ...(seesPart("rbac_users") ? [] : [["users", "Users & roles", "users"] as Section]),
@@ -79,7 +80,15 @@
   const FORMS = ["explain", "create", "edit", "new"];
   const ADMIN_ACCESS = ["users", "roles", "audit"];
   /** The pages in `lazy.ts`, besides forms and entities. */
-  const LOADED_LATER = ["changes", "cluster", "explain", "new", "requests", ...ADMIN_ACCESS];
+  const LOADED_LATER = [
+    "changes",
+    "cluster",
+    "explain",
+    "new",
+    "requests",
+    "usage",
+    ...ADMIN_ACCESS,
+  ];
   const DOCK = ["", "services", "changes", "cluster"];
 
   const first = $derived(place.segments[0] ?? "");
@@ -393,6 +402,7 @@
             {:else if first === "services" && isList}<pages.Services />
             {:else if first === "requests" && isList}<pages.Requests />
             {:else if first === "requests"}<pages.Request />
+            {:else if first === "usage"}<pages.Usage />
             {:else if first === "users"}<pages.Users />
             {:else if first === "roles"}<pages.Roles />
             {:else if first === "audit"}<pages.AuditLog />

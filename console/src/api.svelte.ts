@@ -21,6 +21,8 @@ const PROXY_LIMIT = "A proxy rejected the request as too large (413). Raise its 
 export const UNCONFIRMED = "The gateway didn't respond. Check whether your change was saved.";
 /** How long a request may take, in milliseconds. */
 const TIMEOUT = 30_000;
+/** A report of usage may wait for others, and then read many months. */
+const REPORT_TIMEOUT = 180_000;
 /**
  * The timeout for polling, which is short so that the page soon shows that the gateway is gone. A
  * node that is joining its cluster waits for 5 seconds before it says so.
@@ -280,7 +282,8 @@ export async function send<Body>(
     options.body = JSON.stringify(body);
   }
   const now = Date.now();
-  const answer = await exchange<Body>(urlOf(path), options).catch((error: ApiError) => {
+  const timeout = path.startsWith("/usage?") ? REPORT_TIMEOUT : TIMEOUT;
+  const answer = await exchange<Body>(urlOf(path), options, timeout).catch((error: ApiError) => {
     const isUnconfirmed = error.status === 0 && !onlyReads(method, path);
     throw isUnconfirmed ? new ApiError(0, { message: UNCONFIRMED }) : error;
   });

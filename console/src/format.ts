@@ -16,6 +16,14 @@ const decimals = [0, 1, 2].map(
   (maximumFractionDigits) => new Intl.NumberFormat("en-US", { maximumFractionDigits }),
 );
 
+const [costs, smallCosts] = [2, 4].map(
+  (digits) =>
+    new Intl.NumberFormat("en-US", {
+      minimumFractionDigits: digits,
+      maximumFractionDigits: digits,
+    }),
+);
+
 export function number(value: number): string {
   return decimals[value < 10 ? 1 : 0].format(value);
 }
@@ -132,6 +140,13 @@ export function percent(part: number, whole: number): string {
   // `format` rounds some halves differently than the messages of alerts do
   const scale = value < 1 ? 100 : 10;
   return decimals[2].format(Math.round(value * scale) / scale);
+}
+
+/** A part of a total cost. A call can cost a fraction of a cent, so small totals get more decimals. */
+export function costOf(value: number, total: number): string {
+  if (!value) return "–";
+  const [format, smallest] = total < 1 ? [smallCosts, 0.0001] : [costs, 0.01];
+  return value < smallest ? `<${format.format(smallest)}` : format.format(value);
 }
 
 /** Requests per second. */

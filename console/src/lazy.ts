@@ -14,4 +14,5 @@ export { default as Request } from "./pages/Request.svelte";
 export { default as Requests } from "./pages/Requests.svelte";
 export { default as Roles } from "./pages/Roles.svelte";
 export { default as Services } from "./pages/Services.svelte";
+export { default as Usage } from "./pages/Usage.svelte";
 export { default as Users } from "./pages/Users.svelte";

@@ -15,7 +15,7 @@ import { changes, complete, type Field } from "./schema";
 const NEVER_QUEUED = /^\/(changes|cluster|config|debug|status)\b|\/(un)?healthy$/;
 /** What only the running node knows. */
 const LIVE = [
-  /^\/($|(access|alerts|endpoints|model-usage|near-limit|requests|schemas|search|series)\b)/,
+  /^\/($|(access|alerts|endpoints|model-usage|near-limit|requests|schemas|search|series|usage)\b)/,
   /^\/(routes\/[^/]+\/(effective|mcp)|consumers\/[^/]+\/(access|budgets))($|\?)/,
 ];
 /** Memberships have no ID in requests. */

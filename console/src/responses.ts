@@ -32,6 +32,7 @@ export type Responses = {
   "/series": SeriesList;
   "/status": NodeStatus;
   "/status/ready": Message;
+  "/usage": UsageReport;
 };
 
 /** What POST returns, by path. */
@@ -113,6 +114,14 @@ export type AlertExtent = {
   route?: string | null;
   reachable?: boolean;
   expires?: string;
+  /** The upstream's latency in the last minute */
+  p95_ms?: number;
+  usual_ms?: number;
+  busiest_client?: {
+    consumer?: Reference;
+    address?: string;
+    percent: number;
+  };
 };
 
 export type AlertChange = {
@@ -931,6 +940,63 @@ export type UsageOfCaller = {
   usage: ModelUsageCounts;
 };
 
+export type UsageReport = {
+  from: string;
+  /** The last day, in UTC */
+  until: string;
+  is_complete: boolean;
+  gaps: UsageGap[];
+  missing_nodes: string[];
+  total: UsageCounts;
+  /** Including those that size has left out */
+  rows: number;
+  data: UsageRow[];
+};
+
+export type UsageGap = {
+  /** Null for a damaged file */
+  node: string | null;
+  since: string;
+};
+
+export type UsageCounts = {
+  requests: number;
+  tool_calls: number;
+  model_calls: number;
+  prompt_tokens: number;
+  completion_tokens: number;
+  /** In the currency of the configured prices */
+  cost: number;
+};
+
+/** Besides its counts, a row has the fields that the parameter by names. */
+export type UsageRow = {
+  month?: string;
+  day?: string;
+  consumer?: {
+    id: string;
+    name: string | null;
+    custom_id: string | null;
+  } | null;
+  /** The consumer's groups at that time, separated by commas */
+  group?: string | null;
+  service?: Reference | null;
+  route?: Reference | null;
+  tool?: string | null;
+  model?: {
+    provider: string;
+    name: string;
+  } | null;
+  outcome?: "served" | "failed" | "rejected";
+  requests: number;
+  tool_calls: number;
+  model_calls: number;
+  prompt_tokens: number;
+  completion_tokens: number;
+  cost: number;
+  last_used: string;
+};
+
 export type NearLimitList = {
   data: NearLimit[];
   missing_nodes: string[];
@@ -963,7 +1029,9 @@ export type Quota = {
   /** In seconds */
   window: number;
   limit: number;
-  /** The name of a limit of response-ratelimiting */
+  /** The name under which limits share a counter */
+  quota?: string;
+  /** What it counts, unless that is requests */
   unit?: string;
   /** Null if the counter is unavailable */
   used: number | null;

@@ -75,6 +75,7 @@ const PAGES = [
   "/keys",
   "/changes",
   "/requests",
+  "/usage",
   "/users",
   "/roles",
   "/audit",

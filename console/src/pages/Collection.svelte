@@ -36,6 +36,7 @@
   import { unhealthyByNode } from "../parts/charts/timeline";
   import Top from "../parts/common/Top.svelte";
   import { ownerOf, ownTags } from "../owners";
+  import Suspended from "../parts/entities/Suspended.svelte";
   import Owner from "../parts/common/Owner.svelte";
   import type { Certificate, Entity, NearLimit, Upstream } from "../responses";
   import { hides, mayFindKeys, needs, none, seesPart } from "../roles";
@@ -376,6 +377,7 @@
 </script>
 
 {#snippet name(row: Entity)}
+  {#if isConsumers}<Suspended {row} />{/if}
   {#if hasPanel}<a
       class="m"
       data-stay

@@ -32,11 +32,14 @@
   import Replace from "../parts/forms/Replace.svelte";
   import ServiceRoutes from "../parts/entities/ServiceRoutes.svelte";
   import Status from "../parts/common/Status.svelte";
+  import Suspend from "../parts/entities/Suspend.svelte";
+  import Suspended from "../parts/entities/Suspended.svelte";
   import Targets from "../parts/entities/Targets.svelte";
   import Top from "../parts/common/Top.svelte";
   import Unserved from "../parts/entities/Unserved.svelte";
   import Waiting from "../parts/forms/Waiting.svelte";
   import Mcp from "../parts/mcp/Mcp.svelte";
+  import LastUses from "../parts/usage/LastUses.svelte";
   import { pending } from "../pending.svelte";
   import type { Certificate, Entity, Upstream } from "../responses";
   import { needs, restriction } from "../roles";
@@ -45,6 +48,7 @@
   import { keepFresh, nameBy, sayError, saySaved } from "../state.svelte";
   import { ownerOf, ownership } from "../owners";
   import { wordsFor } from "../routes";
+  import { isSuspended, suspensionMessage } from "../suspension";
   import Owner from "../parts/common/Owner.svelte";
 
   /** An entity with everything that belongs to it, or its form. */
@@ -61,6 +65,7 @@
   const [, key] = place.segments;
   const action = $derived(place.segments[2]);
   const hasTabs = $derived(["routes", "services"].includes(kind.path));
+  const isConsumer = $derived(kind.path === "consumers");
   const isPlugin = $derived(kind.path === "plugins");
   const path = $derived(apiPath`/${kind.path}/${key}`);
 
@@ -185,6 +190,7 @@
       <Waiting id={row.id} />
       <Owner owner={ownerOf(row)} />
       {#if row.enabled === false}<span class="chip">Disabled</span>{/if}
+      {#if isConsumer}<Suspended {row} />{/if}
       {#if problem && isFailing(problem)}
         <a class="chip bad" href="{to()}?alert={encodeURIComponent(problem.id)}">
           Failing since {moment(problem.since)}
@@ -210,6 +216,7 @@
           {row.enabled ? "Disable" : "Enable"}
         </button>
       {/if}
+      {#if isConsumer && offersEdits}<Suspend consumer={row} />{/if}
       {#if kind.path === "certificates" && offersEdits}
         <Replace row={row as Certificate} />
       {/if}
@@ -225,7 +232,15 @@
   </div>
   {#if /^(services|routes|consumers|upstreams)$/.test(kind.path) && !isEdited}<Incomplete />{/if}
   {#if isOwned}<p class="note gap-x">{ownership(row)}</p>{/if}
-  {#if problem?.rule === "vault" || problem?.rule === "canary"}
+  {#if isConsumer && isSuspended(row)}
+    {const message = $derived(suspensionMessage(row))}
+    <p class="note warn gap-x suspension" role="status">
+      While it is suspended, this consumer's requests get 403{#if message}: <q>
+          {message}
+        </q>{:else}.{/if}
+    </p>
+  {/if}
+  {#if problem && ["vault", "canary", "slow"].includes(problem.rule)}
     <p class="note gap-x {problem.is}" role="status">{problem.message}: {problem.detail}</p>
   {/if}
   {#if health.problems.some(({ rule, entity }) => rule === "conflict" && entity === row?.id)}
@@ -250,7 +265,9 @@
   {:else if hasTabs && action === "plugins"}
     <PluginTable path="/{kind.path}/{row.id}" id={row.id} scope={SCOPES[kind.path]} />
   {:else if kind.path === "routes" && action === "mcp"}<Mcp route={row.id} />
-  {:else if hasTabs && action === "consumers"}<Callers scope={SCOPES[kind.path]} id={row.id} />
+  {:else if hasTabs && action === "consumers"}
+    <Callers scope={SCOPES[kind.path]} id={row.id} />
+    {#if !pending.creates(row.id)}<LastUses scope={SCOPES[kind.path]} {row} />{/if}
   {:else if hasTabs && action === "changes"}<History {row} size={100} isAlone />
   {:else if hasTabs && action === "yaml"}
     <Declared path={kind.path} {row} />
@@ -265,9 +282,9 @@
     <div class="cols wide-left rule fill">
       <div>
         {#if kind.path === "services"}<ServiceRoutes service={row} />{/if}
-        {#if kind.path === "consumers"}<Quotas consumer={row.id} /><Budgets
-            consumer={row.id}
-          /><Credentials consumer={row} /><Access consumer={row} />{/if}
+        {#if isConsumer}<Quotas consumer={row.id} /><Budgets consumer={row.id} /><Credentials
+            consumer={row}
+          /><Access consumer={row} />{/if}
         {#if upstream}<Balancing {upstream} />{/if}
         {#if kind.path === "consumer_groups"}<Members group={row} />{/if}
         {#if kind.path === "key-sets"}<Keys set={row} />{/if}

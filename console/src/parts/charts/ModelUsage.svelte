@@ -1,6 +1,6 @@
 <script lang="ts">
   import { get, ofAllRows } from "../../api.svelte";
-  import { count, moment, number, seconds } from "../../format";
+  import { costOf, count, moment, number, seconds } from "../../format";
   import { rangeCaption, timeRange } from "../../range";
   import type { ModelUsage, ModelUsageCounts } from "../../responses";
   import { to } from "../../router.svelte";
@@ -46,17 +46,7 @@
     }),
   );
 
-  /** A call can cost a fraction of a cent, so small sums get more decimals. */
-  const costs = $derived.by(() => {
-    const decimals = (found?.total.cost ?? 0) < 1 ? 4 : 2;
-    const options = { minimumFractionDigits: decimals, maximumFractionDigits: decimals };
-    return { format: new Intl.NumberFormat("en-GB", options).format, smallest: 10 ** -decimals };
-  });
-
-  function cost(value: number): string {
-    if (!value) return "–";
-    return value < costs.smallest ? `<${costs.format(costs.smallest)}` : costs.format(value);
-  }
+  const cost = (value: number) => costOf(value, found?.total.cost ?? 0);
 
   function summary({ calls, prompt_tokens, completion_tokens, cost: spent }: ModelUsageCounts) {
     const parts = [count(calls, "call"), count(prompt_tokens + completion_tokens, "token")];

@@ -39,6 +39,7 @@
     ["Plugins", to("plugins"), "plugins"],
     ["Certificates & keys", to("certificates"), "keys"],
     ["Requests", to("requests"), "requests"],
+    ["Usage", to("usage"), "usage"],
     ["Changes", to("changes"), "changes"],
     ["Users", to("users"), "users"],
     ["Roles", to("roles"), "users"],

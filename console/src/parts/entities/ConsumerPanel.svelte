@@ -13,6 +13,7 @@
   import Budgets from "./Budgets.svelte";
   import Credentials from "./Credentials.svelte";
   import Quotas from "./Quotas.svelte";
+  import Suspended from "./Suspended.svelte";
   import Empty from "../lists/Empty.svelte";
   import Failures from "../charts/Failures.svelte";
   import Icon from "../common/Icon.svelte";
@@ -68,6 +69,7 @@
     </div>
     {#if row}
       <p class="dim meta">
+        <Suspended {row} />
         {[
           row.username && row.custom_id,
           ...(row.details?.groups ?? []),
