@@ -1,7 +1,9 @@
 // A consumer's tags say whether it is suspended, and what it is told.
 
-const SUSPENDED = "troop:suspended";
-const MESSAGE = "troop:suspension_message=";
+import TAGS from "./tags.json";
+
+const SUSPENDED = TAGS.suspended.start;
+const MESSAGE = TAGS.suspension_message.start;
 
 export interface Tagged {
   tags?: string[] | null;

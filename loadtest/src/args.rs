@@ -66,6 +66,15 @@ pub enum LoadtestCommand {
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         clients: u64,
     },
+    /// Measures a month's report of usage, and the memory of a node with 13 months of it.
+    UsageReport {
+        /// Number of consumers. Each uses ten routes on every day.
+        #[arg(long, default_value_t = 100_000)]
+        consumers: u32,
+        /// Number of nodes on each of which they do so.
+        #[arg(long, default_value_t = 1)]
+        nodes: u8,
+    },
     /// Measures what followers cost, how soon they get a change, and whether they share a limit.
     Followers(FollowerOptions),
     /// Counts the instructions per request with callgrind.

@@ -4,6 +4,7 @@
 mod admin;
 mod args;
 mod bench;
+mod bills;
 mod chart;
 mod cpu;
 mod documents;
@@ -78,6 +79,10 @@ async fn run(args: &LoadtestArgs) -> Result<()> {
         let place = TestBed::prepare(Cpus::at_least_one()?).await?;
         return shared_limits::count_many_clients(&place, &binary(args, "release")?, *clients)
             .await;
+    }
+    if let Some(LoadtestCommand::UsageReport { consumers, nodes }) = &args.command {
+        let place = TestBed::prepare(Cpus::at_least_one()?).await?;
+        return bills::report_month(&place, &binary(args, "release")?, *consumers, *nodes).await;
     }
     if let Some(LoadtestCommand::Followers(options)) = &args.command {
         let place = TestBed::prepare(Cpus::at_least_one()?).await?;

@@ -173,6 +173,7 @@ pub const CHANGING: &str = "troop, changing";
 pub const TWO_PROCESSES: &str = "troop, two processes";
 pub const IN_CLUSTER: &str = "troop, in a cluster";
 const TROOP_PLAIN: &str = "troop, plain";
+const WITHOUT_USAGE: &str = "troop, key-auth";
 const TROOP_ONE: &str = "troop, one consumer";
 
 /// The name of a subject when the profile-guided build takes Troop's place.
@@ -187,7 +188,7 @@ pub fn packaged(subject: &'static str) -> &'static str {
     }
 }
 
-const NO_PLUGIN: GatewaySetup = GatewaySetup {
+pub const NO_PLUGIN: GatewaySetup = GatewaySetup {
     routes: 0,
     consumers: 0,
     plugins: &[],
@@ -488,6 +489,13 @@ pub static SCENARIOS: &[Scenario] = &[
         ], ..beside_unread(CHAT) },
     Scenario { name: "key-auth", title: "key-auth",
         setup: ONE_KEY, asks: KEY, ..PLUGIN },
+    Scenario { name: "usage", title: "key-auth and usage, 10,000 consumers at random",
+        setup: with(10_000, &["key-auth", "usage"]),
+        asks: RequestProfile { credential: CredentialKind::AnyKey, ..PLAIN },
+        beside: PeerLoad::Nothing, needs_many_rounds: true,
+        reference: Some(ReferenceRun { name: WITHOUT_USAGE, setup: with(10_000, &["key-auth"]),
+            asks: RequestProfile { credential: CredentialKind::AnyKey, ..PLAIN } }),
+        figures: &[over(WITHOUT_USAGE, cpu("CPU, of key-auth alone"))], ..SCENARIO },
     Scenario { name: "jwt", title: "jwt, HS256",
         setup: with(1, &["jwt"]), asks: RequestProfile { credential: CredentialKind::Jwt, ..PLAIN },
         figures: &[cpu("CPU, of nginx's plain")], ..PLUGIN },

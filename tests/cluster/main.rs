@@ -40,6 +40,7 @@ mod sessions;
 mod traffic;
 mod turnover;
 mod undecodable;
+mod usage;
 mod versions;
 
 use std::net::SocketAddr;

@@ -86,13 +86,7 @@ fn a_node_without_a_database_keeps_its_report_after_a_stop_and_a_crash() {
     assert_eq!(report(&node)["complete_since"], since);
 
     call(&node);
-    wait_for("the second call is on disk", || {
-        let files = std::fs::read_dir(node.prefix().join("cache")).expect("a folder");
-        let paths = files.flatten().map(|file| file.path());
-        let complete = paths.filter(|path| path.extension().is_some_and(|end| end == "json"));
-        let mut texts = complete.filter_map(|path| std::fs::read_to_string(path).ok());
-        texts.any(|text| text.contains(",2,0,200,800,"))
-    });
+    expect_calls(&node, 2);
     expect_calls(&node.restart(), 2);
 }
 
@@ -111,7 +105,6 @@ fn an_upgrade_keeps_earlier_calls_and_those_in_progress() {
         }
     };
 
-    // The new process finds this call on disk, and also gets it from the old one.
     start_call(&node)();
     let mut finish_call = start_call(&node);
     let upgraded = node.run(&["upgrade"]);
@@ -261,7 +254,7 @@ fn with_postgres_each_node_reports_the_calls_of_all_or_says_whose_are_missing() 
     crashing.signal(Signal::SIGKILL);
     assert_eq!(crashing.exit_code(), None);
     let partial = report(&other);
-    assert_eq!(partial["total"]["calls"], 3);
+    assert_eq!(partial["total"]["calls"], 4);
     assert_eq!(partial["missing_nodes"], json!(["crashing"]));
 
     server.kill();

@@ -42,6 +42,7 @@ mod openapi;
 mod openid_connect;
 mod options;
 mod outages;
+mod plans;
 mod properties;
 mod proxy_cache;
 mod proxy_cache_misses;

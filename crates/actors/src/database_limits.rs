@@ -8,6 +8,7 @@
 mod inherited;
 
 use std::collections::HashMap;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::SystemTime;
@@ -19,7 +20,9 @@ use troop_base::eviction::{self, EvictionCandidate};
 use troop_followers::limits::QuotaNews;
 use troop_ratelimit::{Counts, Division, SharedCounters, TakeRequest, TakeResponse, Window};
 use troop_runtime::services::counters::Moment;
-use troop_store::postgres::{CountExchange, CountingPeers, NodeCounters, PostgresStore, SharedWindow};
+use troop_store::postgres::{
+    CountExchange, CountingPeers, NodeCounters, PostgresStore, SharedWindow,
+};
 
 use self::inherited::InheritedCounts;
 pub use self::inherited::KnownCounts;
@@ -402,6 +405,11 @@ impl SharedCounters for DatabaseLimits {
 
     fn add(&self, window: &Window, amount: i64) {
         add_own(&self.open(window).0, amount);
+    }
+
+    fn next_exchange(&self) -> Option<Pin<Box<dyn Future<Output = ()> + Send + '_>>> {
+        let exchange = self.exchange().filter(|it| !it.is_behind())?;
+        Some(Box::pin(exchange.flush()))
     }
 
     fn nodes(&self) -> usize {

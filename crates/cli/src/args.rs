@@ -268,8 +268,10 @@ pub enum Command {
     Alerts(Box<super::troubleshooting::AlertsOptions>),
     /// List recent requests that have failed or were rejected, and why.
     Requests(Box<super::troubleshooting::RequestsOptions>),
-    /// Show or reset what a consumer has used of its rate limits.
+    /// Show, credit or reset what a consumer has used of its rate limits.
     Quotas(Box<super::troubleshooting::QuotasOptions>),
+    /// Report the requests, tool calls, tokens and cost of a period, for bills.
+    Usage(Box<super::usage::UsageOptions>),
     /// List the changes of the configuration, newest first.
     #[command(args_conflicts_with_subcommands = true)]
     Changes {

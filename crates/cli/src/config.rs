@@ -16,6 +16,7 @@ use troop_catalog::history::ChangedRow;
 use troop_catalog::{Catalog, Row, Schemas};
 use troop_declarative::missing_plugins::{self, accepting, is_missing};
 use troop_declarative::{DeclarativeError, Document, parse_import};
+use troop_model::PluginRow;
 use troop_plugin::entities::ENTITIES;
 use troop_routing::router::RouterFlavor;
 use troop_runtime::services::printable::one_line;
@@ -31,7 +32,7 @@ use super::output::{error_message, print_json};
 use super::privileges::as_owner;
 use super::{
     CommandResult, Program, advice, api, fail, lint, print_error, print_line, process,
-    running_rows, running_settings, settings, settings_without_secrets, sync,
+    running_rows, running_settings, settings, settings_without_secrets, sync, usage,
 };
 use troop_actors::catalog::change_stored;
 use troop_node as node;
@@ -143,6 +144,17 @@ fn import(
         name,
     )?;
     print_line("import successful");
+
+    let backup = usage::backup_beside(file);
+    if backup.exists() && process::running(&settings)?.is_some() {
+        usage::restore(&NodeConnection::Local(Box::new(settings)), &backup)?;
+    } else if backup.exists() {
+        let command = format!("usage --restore {}", backup.display());
+        print_error(&format!(
+            "warning: usage and used quotas aren't restored yet: start a node, and run {}",
+            advice::command(name, &command, &settings)
+        ));
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -305,10 +317,13 @@ fn import_to(
 }
 
 fn export(file: &Path, node: &NodeAccess, name: Program) -> CommandResult {
+    let backup = usage::backup_beside(file);
     must_not_exist(file)?;
+    must_not_exist(&backup)?;
     if node.address.is_some() {
         let connection = NodeConnection::open(node, name)?;
         write_rows(file, &super::remote_backup::rows(&connection)?)?;
+        usage::save(&connection, &backup)?;
         return Ok(ExitCode::SUCCESS);
     }
     if let Some(option) = node.remote_option() {
@@ -317,18 +332,26 @@ fn export(file: &Path, node: &NodeAccess, name: Program) -> CommandResult {
 
     let location = &node.location;
     let running = running_settings(location)?;
-    let rows = if process::running(&running)?.is_some() {
+    if process::running(&running)?.is_some() {
         process::must_respond(&running, name)?;
         // its configuration may be incomplete
         process::must_not_be(&running, &[Readiness::Joining, Readiness::Removed])?;
         let connection = NodeConnection::Local(Box::new(running));
         connection.warn_if_outdated();
-        running_rows::all(&connection)?
-    } else {
-        let stored = stored_rows(&with_store(location)?, name)?;
-        stored.iter().map(Row::adjusted).collect()
+        write_rows(file, &running_rows::all(&connection)?)?;
+        usage::save(&connection, &backup)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let stored = stored_rows(&with_store(location)?, name)?;
+    write_rows(file, &Vec::from_iter(stored.iter().map(Row::adjusted)))?;
+    let has_plugin = |row: &Arc<Row>| {
+        row.typed::<PluginRow>()
+            .is_some_and(|it| it.name == "usage")
     };
-    write_rows(file, &rows)?;
+    if running.path("usage").exists() || stored.iter().any(has_plugin) {
+        print_error("warning: usage and used quotas are only exported from a running node");
+    }
     Ok(ExitCode::SUCCESS)
 }
 

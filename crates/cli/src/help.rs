@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Configuration", &["config", "changes", "undo", "revert"]),
     (
         "Troubleshooting",
-        &["health", "alerts", "requests", "quotas", "explain"],
+        &["health", "alerts", "requests", "quotas", "usage", "explain"],
     ),
     (
         "Administration",

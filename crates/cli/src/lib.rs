@@ -35,6 +35,7 @@ mod sync;
 mod table;
 mod troubleshooting;
 mod upgrade;
+mod usage;
 mod vault;
 
 use std::ffi::OsString;
@@ -172,6 +173,7 @@ fn execute(command: Command, name: Program) -> CommandResult {
         Command::Explain(options) => explain::run(&options, name),
         Command::Alerts(options) => troubleshooting::alerts(&options, name),
         Command::Quotas(options) => troubleshooting::quotas(&options, name),
+        Command::Usage(options) => usage::run(&options, name),
         Command::Requests(options) => troubleshooting::requests(&options, name),
         Command::Hybrid { command } => hybrid::run(&command),
         Command::Kubernetes { command } => kubernetes::run(&command),

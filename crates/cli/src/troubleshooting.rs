@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use clap::Args as ClapArgs;
-use serde_json::Value;
+use serde_json::{Value, json};
 use troop_admin_core::page::escape;
 use troop_runtime::services::counters::Period;
 use troop_runtime::services::printable::{end_of_wait, window_length};
@@ -62,6 +62,12 @@ pub struct QuotasOptions {
     /// Let the consumer start at zero in all of its limits and budgets, on all nodes.
     #[arg(long, conflicts_with = "json")]
     reset: bool,
+    /// Give the consumer back this much of a quota.
+    #[arg(long, value_name = "AMOUNT", conflicts_with = "reset")]
+    credit: Option<u64>,
+    /// The name of that quota, if the consumer has several.
+    #[arg(long, value_name = "NAME", requires = "credit")]
+    quota: Option<String>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -127,7 +133,18 @@ pub fn quotas(options: &QuotasOptions, name: Program) -> CommandResult {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let quotas = get(&options.node, &path, name)?;
+    let quotas = match options.credit {
+        Some(amount) => {
+            let mut body = json!({"credit": amount});
+            if let Some(quota) = &options.quota {
+                body["quota"] = quota.as_str().into();
+            }
+            let connection = NodeConnection::open(&options.node, name)?;
+            let response = connection.call("PATCH", &path, &body.to_string())?;
+            response.json(&format!("PATCH {path}"))?
+        }
+        None => get(&options.node, &path, name)?,
+    };
     if options.json {
         print_json(&quotas);
     } else if quotas["data"][0].is_null() {
@@ -155,7 +172,8 @@ fn quota_line(quota: &Value) -> Vec<String> {
     };
 
     let reset = quota["reset"].as_u64().unwrap_or_default();
-    let place = named("route").or_else(|| named("service"));
+    let name = quota["quota"].as_str().map(|name| format!("quota {name}"));
+    let place = (name.or_else(|| named("route"))).or_else(|| named("service"));
     let place = place.unwrap_or_else(|| "all routes".to_owned());
     vec![
         entity_name(&quota["plugin"]),
@@ -224,6 +242,10 @@ fn line(request: &Value) -> Vec<String> {
         id,
         at,
         request["status"].to_string(),
+        format!("{} ms", request["latency"]["total"]),
+        Some(entity_name(&request["consumer"]))
+            .filter(|it| !it.is_empty())
+            .unwrap_or("-".into()),
         target(request),
         reason,
     ]

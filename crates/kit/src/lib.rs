@@ -22,6 +22,7 @@ pub mod stored_value;
 pub mod tracing;
 pub mod transform;
 pub mod undeclared_json;
+pub mod usage;
 pub mod worker_cache;
 
 pub use schema::json_value;

@@ -3,6 +3,9 @@
 use schema::types::{ForeignKey, Id, Tags, UtfName};
 use schema::{Check, Entity, Field};
 use serde::Deserialize;
+use troop_http::percent;
+
+use crate::reserved_tags::{SUSPENDED, SUSPENSION_MESSAGE};
 
 /// A user or an application that uses the services.
 #[derive(Clone, Debug, Deserialize, Entity)]
@@ -24,6 +27,16 @@ pub struct Consumer {
     #[field(unique)]
     pub custom_id: Option<String>,
     pub tags: Option<Tags>,
+}
+
+impl Consumer {
+    /// What a suspended consumer is told.
+    pub fn suspension(&self) -> Option<String> {
+        let tags = Some(self.tags.as_ref()?).filter(|tags| SUSPENDED.is_in(Some(tags)))?;
+        let message = SUSPENSION_MESSAGE.values(Some(tags)).next();
+        let message = percent::decode(message.unwrap_or("Your account is suspended").as_bytes());
+        Some(String::from_utf8_lossy(&message).into_owned())
+    }
 }
 
 /// Consumers who share plugin configurations.

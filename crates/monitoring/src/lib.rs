@@ -7,12 +7,12 @@ mod inspection;
 pub mod limit_preview;
 pub mod log_level;
 pub mod metrics;
-pub mod model_usage;
 pub mod near_limit;
 pub mod quotas;
 pub mod requests;
 pub mod series;
 pub mod status;
+pub mod usage;
 
 #[cfg(test)]
 use troop_bundled as _;
@@ -35,10 +35,11 @@ pub fn endpoints(table: &mut EndpointTable, context: &AdminContext) {
     limit_preview::endpoints(table);
     log_level::endpoints(table);
     metrics::endpoints(table);
-    model_usage::endpoints(table);
     near_limit::endpoints(table);
     quotas::endpoints(table);
     requests::endpoints(table);
     series::endpoints(table);
     status::endpoints(table);
+    usage::endpoints(table);
+    table.answer::<events::quotas::ThresholdNews>();
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, interval_at};
 use troop_admin::entities::usage;
 use troop_admin::server::{AdminServer, RunningServer};
 use troop_admin_core::context::AdminContext;
-use troop_monitoring::model_usage::keeper;
+use troop_monitoring::usage::replication;
 use troop_plugin::Services;
 use troop_runtime::services::redis_outage::RedisOutage;
 
@@ -172,10 +172,7 @@ impl Node {
         if let Some((_control, server)) = apis.control {
             server.stop(true).await;
         }
-        // After a failed upgrade, this process could no longer empty the copy on disk.
-        if !self.store.is_released() {
-            keeper::hand_over(&self.admin).await;
-        }
+        replication::finish(&self.admin).await;
         save_state(&self.admin, &self.save_usage, self.saved_limits.as_deref()).await;
         self.follower_role.stop().await;
         if let Some(database) = &self.admin.database {
@@ -245,7 +242,6 @@ pub async fn save_state(
 ) {
     admin.audit.flush().await;
     usage::save_now(admin, save_usage).await;
-    keeper::finish(&admin.services).await;
     crate::sharing::finish(&admin.services).await;
     RedisOutage::of(&admin.services).finish().await;
     if let Some(limits) = limits {

@@ -1,5 +1,5 @@
-//! Connects what followers and members share besides the configuration: limits, commands, queries,
-//! rollbacks, the addresses of pods and the list of followers.
+//! Connects what followers and members share besides the configuration: limits, usage, commands,
+//! queries, rollbacks, the addresses of pods and the list of followers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -14,8 +14,9 @@ use troop_admin_core::peers::RequestEntry;
 use troop_followers::MemberLink;
 use troop_followers::endpoints::{EndpointLog, FollowerEndpoints, TargetEndpoints};
 use troop_followers::limits::{self, FollowerLimits};
-use troop_monitoring::model_usage::keeper;
+use troop_monitoring::{events, usage};
 use troop_plugin::Services;
+use troop_plugin::quotas::LimitFinder;
 use troop_runtime::metrics::Metrics;
 use troop_runtime::services::handover::Transferable;
 use troop_store::postgres::PostgresStore;
@@ -61,7 +62,10 @@ pub async fn start(
 ) {
     let services = &context.services;
     directory::start(context, postgres);
-    keeper::start(context);
+    usage::replication::start(context, postgres);
+    usage::earlier::serve_followers(context);
+    events::quotas::start(context);
+    LimitFinder::of(services).set(troop_monitoring::quotas::limiting_plugins);
     commands::start(context).await;
 
     // The probes of a node that proxies nothing would say nothing about the proxies' connections.

@@ -19,7 +19,7 @@ use troop_admin_core::context::AdminContext;
 use troop_authority::replication::Replication;
 use troop_catalog::Schemas;
 use troop_catalog::vault::{hide_variables, set_env_prefix};
-use troop_monitoring::model_usage::keeper;
+use troop_monitoring::usage::earlier;
 use troop_plugin::registry::{self, PLUGINS, UnavailablePlugin};
 use troop_plugin::{Descriptor, Services};
 use troop_proxy::server::BoundListener;
@@ -163,7 +163,8 @@ impl Node {
         .await?;
 
         let chosen = authority::choose(&settings, &storage, &actors).await?;
-        keeper::load(&actors.services).await;
+        let handed_over = mode.predecessor().and_then(|it| it.take_model_usage());
+        earlier::migrate(&actors.services, handed_over).await;
         if let Some(predecessor) = mode.predecessor() {
             predecessor.follow_counts(&actors.services, chosen.saved_limits.as_deref())?;
         }

@@ -8,8 +8,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use troop_runtime::services::counters::Moment;
 use uuid::Uuid;
 
+use crate::quota_thresholds::{QuotaThresholds, ReachedThreshold, THRESHOLDS};
+use crate::quotas::LONG_WINDOW;
 use crate::{Env, Exchange, Services, unix_now};
 
 /// From this share of a limit on, a consumer is near it.
@@ -95,6 +98,7 @@ impl PeakTable {
 #[derive(Clone)]
 pub struct PeakReporter {
     peaks: Arc<LimitPeaks>,
+    thresholds: Arc<QuotaThresholds>,
     plugin: Uuid,
 }
 
@@ -102,6 +106,7 @@ impl PeakReporter {
     pub fn new(env: &Env) -> Self {
         Self {
             peaks: LimitPeaks::of(&env.services),
+            thresholds: QuotaThresholds::of(&env.services),
             plugin: env.id,
         }
     }
@@ -115,9 +120,40 @@ impl PeakReporter {
 
     /// Like [`PeakReporter::report`], for a cost that is only known later.
     pub fn report_for(&self, consumer: Uuid, found: LimitUse<'_>) {
+        let end = || {
+            let length = found.window_seconds.max(1);
+            Moment((unix_now().as_secs() / length + 1) * length * 1000)
+        };
+        self.report_quota(consumer, found, None, end);
+    }
+
+    /// The same for a window that follows the calendar, or that several plugins share by a name.
+    pub fn report_quota(
+        &self,
+        consumer: Uuid,
+        found: LimitUse<'_>,
+        name: Option<&str>,
+        end: impl Fn() -> Moment,
+    ) {
         let share = found.used / found.limit;
         if !share.is_finite() || share < NEAR {
             return;
+        }
+
+        let reached = THRESHOLDS
+            .into_iter()
+            .rfind(|it| 100.0 * share >= f64::from(*it));
+        if let Some(percent) = reached.filter(|_| found.window_seconds >= LONG_WINDOW) {
+            self.thresholds.add(ReachedThreshold {
+                consumer,
+                plugin: self.plugin,
+                quota: name.map(str::to_owned),
+                unit: found.unit.to_owned(),
+                limit: found.limit,
+                window: found.window_seconds,
+                end: end().0,
+                percent,
+            });
         }
 
         // A request never waits for a lock. If the table is busy, a later request reports.

@@ -23,7 +23,6 @@ pub struct PluginProperties {
     /// Only budgets for language models have this.
     limits_cost: Option<fn(&Value) -> bool>,
     quota_reader: Option<QuotaReader>,
-    quota_units: Option<fn(&Value) -> Vec<&str>>,
     seals_with_id: bool,
     serves_mcp: bool,
     serves_metrics: bool,
@@ -56,7 +55,6 @@ impl PluginProperties {
             models: None,
             limits_cost: None,
             quota_reader: None,
-            quota_units: None,
             seals_with_id: false,
             serves_mcp: false,
             serves_metrics: false,
@@ -165,14 +163,6 @@ impl PluginProperties {
         self
     }
 
-    /// For bundled rate limits that count something other than requests. `units` names what each
-    /// window of a valid configuration counts, in the order of [`Self::with_quotas`].
-    #[doc(hidden)]
-    pub const fn with_quota_units(mut self, units: fn(&Value) -> Vec<&str>) -> Self {
-        self.quota_units = Some(units);
-        self
-    }
-
     /// The plugin makes its routes MCP servers, and its tags add their tools to MCP listeners.
     pub const fn serving_mcp(mut self) -> Self {
         self.serves_mcp = true;
@@ -268,13 +258,6 @@ impl PluginProperties {
     #[doc(hidden)]
     pub fn quota_reader(&self) -> Option<QuotaReader> {
         self.quota_reader
-    }
-
-    /// See [`Self::with_quota_units`].
-    #[doc(hidden)]
-    pub fn quota_units<'a>(&self, config: &'a Value) -> Vec<&'a str> {
-        let units = self.quota_units;
-        units.map(|units| units(config)).unwrap_or_default()
     }
 
     /// See [`Self::serving_mcp`].

@@ -6,21 +6,24 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 
 use schema::Object;
 use serde::{Deserialize, Serialize};
 use troop_runtime::services::counters::Moment;
 use uuid::Uuid;
 
-use crate::{ConfigView, Instance};
+use crate::{ConfigView, Instance, Services};
 
+/// A window of at least this many seconds is a quota, and not just a rate.
+pub const LONG_WINDOW: u64 = 86_400;
 /// The entity whose rows record resets.
 pub const RESET_ENTITY: &str = "sessions";
 /// Tells the ID of a reset's row apart from that of its consumer.
 const RESET_ID_MASK: u128 = 0x7175_6f74_6100_0000_0000_7265_7365_7400;
 
 /// One window of a limit.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct QuotaUse {
     /// The length of the window, in seconds.
     pub window: u64,
@@ -29,6 +32,12 @@ pub struct QuotaUse {
     pub used: Option<f64>,
     /// Seconds until the window ends.
     pub reset: u64,
+    /// The name under which several plugins share the counter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota: Option<String>,
+    /// What it counts, unless that is requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unit: Option<String>,
 }
 
 /// A consumer, as rate limits count it.
@@ -39,6 +48,30 @@ pub struct CountedConsumer<'a> {
     pub credential: Option<&'a str>,
     /// Has the consumer's last reset.
     pub configuration: &'a (dyn ConfigView + 'static),
+    /// Sees each window that is read, and returns an amount to add to it.
+    pub correction: Option<&'a dyn Fn(&QuotaUse) -> Option<i64>>,
+}
+
+/// For each of these consumers, the running plugins that have a [`QuotaReader`]. It may block.
+pub type FindLimits = fn(&dyn ConfigView, &[Uuid]) -> Vec<Vec<Instance>>;
+
+/// Lets a plugin find the limits of a consumer on all routes.
+#[derive(Default)]
+pub struct LimitFinder(OnceLock<FindLimits>);
+
+impl LimitFinder {
+    pub fn of(services: &Services) -> Arc<Self> {
+        services.shared.get(Self::default)
+    }
+
+    pub fn set(&self, find: FindLimits) {
+        let _ = self.0.set(find);
+    }
+
+    pub fn plugins_of(&self, configuration: &dyn ConfigView, consumer: Uuid) -> Vec<Instance> {
+        let found = self.0.get().map(|find| find(configuration, &[consumer]));
+        found.into_iter().flatten().flatten().collect()
+    }
 }
 
 /// The windows of a plugin. There are none if it counts by something else than what is asked for.

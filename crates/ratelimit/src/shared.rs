@@ -1,5 +1,6 @@
 //! The counters that a node shares with others, and how a request waits for them.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -28,6 +29,12 @@ pub trait SharedCounters: Send + Sync {
     /// Adds an amount to a window, regardless of its limit. It may be negative. This never waits,
     /// and keeps the amount while the counter is out of reach.
     fn add(&self, window: &Window, amount: i64);
+
+    /// Completes when the windows of earlier requests have the counts of all nodes. Returns `None`
+    /// if each decision has them anyway.
+    fn next_exchange(&self) -> Option<Pin<Box<dyn Future<Output = ()> + Send + '_>>> {
+        None
+    }
 
     /// The state for outages, unless [`Self::try_take`] decides all requests.
     fn outage(&self) -> Option<&Outage> {

@@ -80,6 +80,11 @@ impl ConfigView for KeptConfig {
         self
     }
 
+    fn serves_mcp(&self, route_entry: &dyn Any) -> bool {
+        (route_entry.downcast_ref::<crate::RouteEntry>())
+            .is_some_and(|entry| entry.plan.serves_mcp())
+    }
+
     fn get_any(&self, entity: &'static str, id: Uuid) -> Option<Arc<dyn Any + Send + Sync>> {
         match self.row(entity, id) {
             Some(row) => row.typed_any(),

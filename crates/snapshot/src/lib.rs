@@ -348,6 +348,10 @@ impl ConfigView for Snapshot {
         self
     }
 
+    fn serves_mcp(&self, route_entry: &dyn Any) -> bool {
+        (route_entry.downcast_ref::<RouteEntry>()).is_some_and(|entry| entry.plan.serves_mcp())
+    }
+
     fn find_any(
         &self,
         entity: &'static str,

@@ -305,6 +305,11 @@ impl PluginPlan {
         self.plugins.iter().any(|own| own.levels == plugin.levels)
     }
 
+    pub(crate) fn serves_mcp(&self) -> bool {
+        let mut slots = self.plugins.iter();
+        slots.any(|slot| slot.properties().serves_mcp() && slot.pick(None, &[]).is_some())
+    }
+
     /// The plugins with this phase that run for everyone.
     pub fn unscoped(&self, phase: Phases) -> Vec<Instance> {
         self.plugins
@@ -422,6 +427,10 @@ impl PlannedPlugin {
             is_early_turn: false,
             levels,
         })
+    }
+
+    pub fn properties(&self) -> &'static troop_plugin::PluginProperties {
+        &self.descriptor.properties
     }
 
     /// An additional turn for the configurations that reject.

@@ -100,20 +100,24 @@ impl RouteEntry {
         running.any(|each| matches!(each.descriptor.purpose, Purpose::Authentication(_)))
     }
 
-    /// Rejects a client that has authenticated as the consumer of another team. An anonymous
-    /// consumer passes, because the route's own plugin has chosen it.
+    /// Rejects a consumer that is suspended, or belongs to another team. The team of an anonymous
+    /// consumer doesn't matter, because the route's own plugin has chosen it.
     #[inline]
-    pub fn check_team(&self, x: &Exchange) -> PhaseResult {
-        let client = &x.authenticated;
-        match &client.consumer {
-            Some(consumer) if consumer.tags.is_some() && client.credential.is_some() => {
-                self.check_tagged_consumer(consumer, x)
-            }
+    pub fn check_consumer(&self, x: &Exchange) -> PhaseResult {
+        match &x.authenticated.consumer {
+            Some(consumer) if consumer.tags.is_some() => self.check_tagged_consumer(consumer, x),
             _ => Ok(()),
         }
     }
 
     fn check_tagged_consumer(&self, consumer: &Consumer, x: &Exchange) -> PhaseResult {
+        if let Some(message) = consumer.suspension() {
+            return Err(Reply::error(403, message).because("the consumer is suspended"));
+        }
+        if x.authenticated.credential.is_none() {
+            return Ok(());
+        }
+
         let snapshot = x.configuration.as_any().downcast_ref::<Snapshot>();
         let is_excluded = snapshot.is_some_and(|all| all.excludes_team_of(consumer, self));
 

@@ -11,6 +11,7 @@ mod statsd;
 mod syslog;
 mod tcp_log;
 mod udp_log;
+mod usage;
 mod zipkin;
 
 use troop_plugin::Descriptor;
@@ -27,5 +28,6 @@ pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<syslog::Syslog>(),
     Descriptor::of::<tcp_log::TcpLog>(),
     Descriptor::of::<udp_log::UdpLog>(),
+    Descriptor::of::<usage::Usage>(),
     Descriptor::of::<zipkin::Zipkin>(),
 ];

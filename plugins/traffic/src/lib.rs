@@ -22,6 +22,7 @@ mod retry_budget;
 mod route_by_header;
 mod service_protection;
 mod upstream_timeout;
+mod usage_page;
 
 use troop_plugin::Descriptor;
 
@@ -50,4 +51,5 @@ pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<route_by_header::RouteByHeader>(),
     Descriptor::of::<service_protection::ServiceProtection>(),
     Descriptor::of::<upstream_timeout::UpstreamTimeout>(),
+    Descriptor::of::<usage_page::UsagePage>(),
 ];

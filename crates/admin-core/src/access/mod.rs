@@ -616,7 +616,7 @@ impl ChangeGuard for AdminUser {
 }
 
 /// Endpoints besides those of entities that only show and change what the user may.
-const GENERAL: [&str; 16] = [
+const GENERAL: [&str; 17] = [
     "",
     "alerts",
     "batch",
@@ -632,6 +632,7 @@ const GENERAL: [&str; 16] = [
     "search",
     "series",
     "tags",
+    "usage",
     "workspaces",
 ];
 

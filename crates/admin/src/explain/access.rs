@@ -78,6 +78,11 @@ fn of_route(
     if let Some(closure) = snapshot.closure(entry, &plugins) {
         (admission, reason) = (ConsumerAdmission::Denied, Some(closure));
     }
+    let is_suspended = (identity.consumer.as_ref()).is_some_and(|it| it.suspension().is_some());
+    if is_suspended {
+        admission = ConsumerAdmission::Denied;
+        reason.get_or_insert_with(|| "suspended".to_owned());
+    }
     let is_foreign = identity.is_identified
         && entry.authenticates()
         && snapshot.excludes_team_of(consumer, entry);

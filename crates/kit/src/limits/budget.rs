@@ -4,10 +4,13 @@
 use std::sync::Arc;
 
 use troop_plugin::Services;
+use troop_plugin::quotas::{CountedConsumer, QuotaUse};
 use troop_runtime::services::counters::Moment;
 
+use super::Identifier;
 use super::advanced::AdvancedLimit;
 use super::advanced::usage::{CountingOptions, LimitCounters};
+use super::limiter::QuotaLabel;
 use super::store::CounterStore;
 
 /// The highest limit that counters can hold.
@@ -93,6 +96,27 @@ impl Budget {
             spent: 0,
             balance,
         })
+    }
+
+    /// Adds an amount to what a client has spent, regardless of the limit.
+    pub fn adjust(&self, client: &str, amount: i64, now: Moment) {
+        self.0.adjust(client, amount, now);
+    }
+
+    /// Shows a client's window to operators.
+    pub async fn quotas(
+        &self,
+        client: &str,
+        consumer: CountedConsumer<'_>,
+        unit: &str,
+        now: Moment,
+    ) -> Vec<QuotaUse> {
+        let label = QuotaLabel {
+            quota: None,
+            unit: Some(unit),
+        };
+        let client = Identifier::Text(client);
+        self.0.limiter().quotas(&client, consumer, label, now).await
     }
 
     /// What a client has spent and reserved. `None` if the counter is unavailable.

@@ -5,6 +5,7 @@ pub mod budget;
 pub mod headers;
 pub mod limiter;
 pub mod owner;
+pub mod plans;
 pub mod reasons;
 pub mod resets;
 pub mod store;
@@ -101,6 +102,11 @@ impl CounterScope {
         CounterGroups::of(services).add(self.salt);
         self.redis_prefix = Arc::clone(&services.node.redis_prefix);
         self
+    }
+
+    /// The scope of a named quota.
+    pub fn of_quota(plugin: &'static str, name: &str, services: &Services) -> Self {
+        Self::named(plugin, name).registered(services)
     }
 
     /// The scope of configurations with this namespace, wherever they are.

@@ -11,14 +11,16 @@ pub fn counter_owner(env: &Env) -> CounterOwner {
     shared.unwrap_or_else(|| CounterOwner::new(env.id, env.route, env.service))
 }
 
+const NAMESPACE: &str = "/namespace";
+
+/// The namespace, unless it was derived from the plugin's ID.
+pub(super) fn chosen_namespace<'a>(configured: &'a str, env: &Env) -> Option<&'a str> {
+    Some(configured).filter(|name| *name != derived_option(env.id, NAMESPACE))
+}
+
 /// The namespace to count in. One that was derived from the plugin's ID only stands for that ID,
 /// so the owner's takes its place.
 pub(super) fn counted_namespace(configured: &str, env: &Env) -> String {
-    const POINTER: &str = "/namespace";
-
-    if configured == derived_option(env.id, POINTER) {
-        derived_option(counter_owner(env).plugin, POINTER)
-    } else {
-        configured.to_owned()
-    }
+    let of_owner = || derived_option(counter_owner(env).plugin, NAMESPACE);
+    chosen_namespace(configured, env).map_or_else(of_owner, str::to_owned)
 }

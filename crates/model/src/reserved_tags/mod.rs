@@ -30,15 +30,19 @@ pub struct ReservedTag {
     pub description: &'static str,
 }
 
-pub const ALL: [&ReservedTag; 10] = [
+pub const ALL: [&ReservedTag; 14] = [
     &WEIGHT,
     &SPLIT,
     &UPGRADES,
+    &KEEP_REDIRECTS,
     &LARGE_BODIES,
     &HTTP2,
+    &NO_QUOTA,
     &TLS_NAME,
     &TLS_SAN,
     &TLS_URI,
+    &SUSPENDED,
+    &SUSPENSION_MESSAGE,
     &ENDPOINTS,
     &OWNER,
 ];
@@ -78,6 +82,17 @@ pub const UPGRADES: ReservedTag = ReservedTag {
     description: "Clients can switch to other protocols than WebSocket.",
 };
 
+pub const KEEP_REDIRECTS: ReservedTag = ReservedTag {
+    start: "troop:keep_redirects",
+    entity: Some("routes"),
+    value: TagValue::Flag,
+    repeats: false,
+    is_internal: false,
+    example: "",
+    description: "A Location header with the service's own address stays as it is. Otherwise, it \
+        becomes a path of the route.",
+};
+
 pub const LARGE_BODIES: ReservedTag = ReservedTag {
     start: "troop:large_bodies",
     entity: Some("routes"),
@@ -97,6 +112,17 @@ pub const HTTP2: ReservedTag = ReservedTag {
     is_internal: false,
     example: "",
     description: "Troop uses HTTP/2 for an http or https service.",
+};
+
+pub const NO_QUOTA: ReservedTag = ReservedTag {
+    start: "troop:no_quota",
+    entity: Some("services"),
+    value: TagValue::Flag,
+    repeats: false,
+    is_internal: false,
+    example: "",
+    description: "Requests and tool calls don't count in the days, months and years of limits \
+        that have a named quota.",
 };
 
 pub const TLS_NAME: ReservedTag = ReservedTag {
@@ -129,6 +155,40 @@ pub const TLS_URI: ReservedTag = ReservedTag {
     example: "spiffe:%2F%2Fexample.com%2Forders",
     description: "The server's certificate must have this URI. This turns verification on.",
 };
+
+pub const SUSPENDED: ReservedTag = ReservedTag {
+    start: "troop:suspended",
+    entity: Some("consumers"),
+    value: TagValue::Flag,
+    repeats: false,
+    is_internal: false,
+    example: "",
+    description: "The consumer's requests are rejected with 403, and count in no limit.",
+};
+
+pub const SUSPENSION_MESSAGE: ReservedTag = ReservedTag {
+    start: "troop:suspension_message=",
+    entity: Some("consumers"),
+    value: TagValue::Text,
+    repeats: false,
+    is_internal: false,
+    example: "Please%20pay%20invoice%2042",
+    description: "What a suspended consumer is told. Commas, slashes and percent signs are \
+        percent-encoded.",
+};
+
+/// Turns any text into the value of a tag.
+pub fn encode_text(text: &str) -> String {
+    let mut encoded = String::new();
+    for byte in text.bytes() {
+        if byte.is_ascii_graphic() && !b"%,/".contains(&byte) {
+            encoded.push(byte.into());
+        } else {
+            percent::push_encoded(&mut encoded, byte);
+        }
+    }
+    encoded
+}
 
 pub const ENDPOINTS: ReservedTag = ReservedTag {
     start: "troop:endpoints=",

@@ -21,6 +21,9 @@ pub struct AlertExtent {
     /// Their share before the problem. It is kept while the alert is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usual_percent: Option<f64>,
+    /// The usual 95th percentile of a slow route. It is kept while the alert is open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usual_ms: Option<f64>,
     /// The route that gets lost requests now. Null if they match none.
     #[serde(deserialize_with = "nullable")]
     #[serde(skip_serializing_if = "Option::is_none")]

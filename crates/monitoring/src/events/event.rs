@@ -8,6 +8,7 @@ use troop_admin_core::all_nodes::NodeLabel;
 use troop_admin_core::changes::{shown, times};
 use troop_catalog::history::PastChange;
 use troop_plugin::entities::ENTITIES;
+use troop_plugin::quota_thresholds::ReachedThreshold;
 use uuid::Uuid;
 
 use crate::alerts::Alert;
@@ -38,6 +39,11 @@ pub enum EventKind {
         alert: Box<Alert>,
         ended: bool,
     },
+    Quota {
+        reached: ReachedThreshold,
+        /// The name of the consumer.
+        name: Option<String>,
+    },
 }
 
 /// An address of a target became healthy or unhealthy.
@@ -52,7 +58,7 @@ pub struct HealthEvent {
 
 impl EventKind {
     /// All values of [`Self::name`].
-    pub const NAMES: [&str; 5] = ["change", "health", "node", "alert", "missed"];
+    pub const NAMES: [&str; 6] = ["change", "health", "node", "alert", "quota", "missed"];
 
     pub fn name(&self) -> &'static str {
         match self {
@@ -61,6 +67,7 @@ impl EventKind {
             Self::Health(_) => "health",
             Self::Node { .. } => "node",
             Self::Alert { .. } => "alert",
+            Self::Quota { .. } => "quota",
         }
     }
 
@@ -71,6 +78,7 @@ impl EventKind {
             Self::Health(_) => ["upstreams", ""],
             Self::Node { .. } => ["cluster", "status"],
             Self::Alert { .. } => ["alerts", ""],
+            Self::Quota { .. } => ["near-limit", ""],
         }
     }
 }
@@ -104,6 +112,16 @@ impl NodeEvent {
                 shown["node"] = json!(node);
                 shown["alive"] = (*alive).into();
                 shown["ready"] = (*ready).into();
+            }
+            EventKind::Quota { reached, name } => {
+                if user.is_some_and(|user| !user.may_read("consumers")) {
+                    return None;
+                }
+                shown["consumer"] = json!({"id": reached.consumer, "name": name});
+                shown["percent"] = reached.percent.into();
+                shown["quota"] = json!({"name": reached.quota, "plugin": reached.plugin,
+                    "unit": reached.unit, "limit": reached.limit, "window": reached.window,
+                    "resets_at": times::format(reached.end)});
             }
             EventKind::Alert { alert, ended } => {
                 let mut entities = ENTITIES.iter();

@@ -36,7 +36,7 @@ const RETRY_AFTER: &str = "60";
 const LAST_EVENT_AGE: &str = "X-Troop-Last-Event-Age";
 
 const PARAMETERS: &[Parameter] = &[
-    Parameter::string("type", "change, health, node, alert or missed"),
+    Parameter::string("type", "change, health, node, alert, quota or missed"),
     Parameter::integer("size", "Maximum number of events"),
 ];
 

@@ -30,6 +30,7 @@ use troop_runtime::services::upstream_limits::UpstreamLimits;
 use troop_settings::Settings;
 use troop_settings::followers::FollowerRights;
 use troop_snapshot::{ServiceDefaults, Snapshot, SnapshotBuilder};
+use troop_usage::Ledger;
 
 use crate::start::storage::Storage;
 use crate::upgrade::Inheritance;
@@ -115,6 +116,7 @@ impl Actors {
         let network = options::network(resolver.clone(), &defaults);
         let services = new_services(settings, log, &arbiter, node, network, &redis);
         RedisOutage::restore(&services).await;
+        Ledger::start(&services, settings.path("usage"), identity.name());
         let handover = Handover::of(&services);
         handover
             .inherit(inherited.states, &services.disk_cache)

@@ -1,5 +1,4 @@
-//! Moves the counts of rate limits that only this node has, so that an upgrade renews no quota,
-//! and the usage of models.
+//! Moves the counts of rate limits that only this node has, so that an upgrade renews no quota.
 //!
 //! The old process goes on counting after the handover: a language model's tokens are only known at
 //! the end of its response. So it keeps sending what has changed, and the new process adds that.
@@ -10,7 +9,6 @@ use std::time::SystemTime;
 
 use troop_actors::database_limits::DatabaseLimits;
 use troop_plugin::Services;
-use troop_plugin::model_usage::ModelUsage;
 use troop_runtime::services::counters::{Counters, transfer};
 
 use super::messages::LimitCounts;
@@ -27,20 +25,18 @@ pub struct NodeCounts {
     sent_local: SentCounts,
     sent_saved: SentCounts,
     pub slots: ReportedSlots,
-    model_usage: Arc<ModelUsage>,
-    has_sent_model_usage: bool,
+    services: Arc<Services>,
 }
 
 impl NodeCounts {
-    pub fn of(services: &Services, saved: Option<&SavedLimits>) -> Self {
+    pub fn of(services: &Arc<Services>, saved: Option<&SavedLimits>) -> Self {
         Self {
             local: Arc::clone(&services.counters),
             saved: saved.map(SavedLimits::limits),
             sent_local: SentCounts::new(),
             sent_saved: SentCounts::new(),
             slots: ReportedSlots::of(services),
-            model_usage: ModelUsage::of(services),
-            has_sent_model_usage: false,
+            services: Arc::clone(services),
         }
     }
 
@@ -56,17 +52,12 @@ impl NodeCounts {
             }
         }
 
-        let model_usage = match std::mem::replace(&mut self.has_sent_model_usage, true) {
-            false => self.model_usage.begin_sending(),
-            true => self.model_usage.take_unsent(),
-        };
-
         LimitCounts {
             local: changes(transfer::all_counts(&self.local), &mut self.sent_local),
             saved: changes(saved, &mut self.sent_saved),
             database,
             active: self.slots.take_changes(),
-            model_usage: Some(model_usage),
+            model_usage: None,
         }
     }
 
@@ -78,9 +69,6 @@ impl NodeCounts {
                 *count = -*count;
             }
             limits.add_counts(&loaded);
-        }
-        if counts.model_usage.is_some() {
-            self.model_usage.take_all();
         }
         self.add(counts);
     }
@@ -97,7 +85,7 @@ impl NodeCounts {
             }
         }
         if let Some(model_usage) = &counts.model_usage {
-            self.model_usage.merge(model_usage);
+            model_usage.add(&self.services);
         }
     }
 }

@@ -18,6 +18,7 @@ use troop_proxy::server::listener::inherited;
 use troop_runtime::services::counters::transfer;
 use troop_runtime::services::handover::Handover;
 use troop_settings::inherited::InheritedSettings;
+use troop_usage::Ledger;
 
 use super::channel::ProcessChannel;
 use super::counts::NodeCounts;
@@ -344,6 +345,9 @@ impl Node {
         self.proxy.stop(limit, forced).await;
         self.follower_role.stop().await;
 
+        // The successor passes on the usage that it finds on the disk.
+        let ledger = Ledger::of(&self.services);
+
         // The successor gets the counts that PostgreSQL doesn't take.
         let last_counts = async {
             OptionFuture::from(self.saved_limits.as_ref().map(|limits| limits.flush())).await;
@@ -351,6 +355,7 @@ impl Node {
         };
         tokio::join!(
             last_counts,
+            ledger.close(),
             self.redis.flush(),
             self.services.flush_logs(Duration::ZERO),
         );

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use troop_actors::database_limits::{KnownCounts, SavedCount};
 use troop_model::listen::Listen;
-use troop_plugin::model_usage::saved::SavedModelUsage;
+use troop_monitoring::usage::earlier::SavedModelUsage;
 use troop_proxy::server::BoundListener;
 use troop_proxy::server::listener::inherited;
 use troop_runtime::services::counters::transfer::LocalCount;
@@ -134,6 +134,6 @@ pub struct LimitCounts {
     /// The requests in progress under `concurrency-limiting`, where their number has changed.
     #[serde(default)]
     pub active: Vec<ActiveRequests>,
-    /// The counts of `GET /model-usage`.
+    /// The counts of `GET /model-usage`. Only 0.4.0 sends them.
     pub model_usage: Option<SavedModelUsage>,
 }

@@ -1,11 +1,13 @@
 //! The old process of an upgrade, as the new one sees it.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use troop_admin_core::running_node::RunningNode;
 use troop_model::listen::Listen;
+use troop_monitoring::usage::earlier::SavedModelUsage;
 use troop_plugin::Services;
 use troop_proxy::server::BoundListener;
 use troop_proxy::server::listener::inherited;
@@ -148,10 +150,15 @@ impl Predecessor {
         }
     }
 
+    /// The usage of models that 0.4.0 has handed over.
+    pub(crate) fn take_model_usage(&mut self) -> Option<SavedModelUsage> {
+        self.released.counts.model_usage.take()
+    }
+
     /// Continues with the counts of the old process, and keeps adding those of its last requests.
     pub(crate) fn follow_counts(
         &mut self,
-        services: &Services,
+        services: &Arc<Services>,
         saved: Option<&SavedLimits>,
     ) -> Result<(), StartError> {
         let (counts, channel) = (NodeCounts::of(services, saved), self.channel.clone());

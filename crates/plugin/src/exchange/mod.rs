@@ -122,6 +122,12 @@ impl<T> EntityRef<T> {
         entry.downcast_ref()
     }
 
+    /// The derived data, for code that knows its type.
+    #[doc(hidden)]
+    pub fn as_any(&self) -> &dyn Any {
+        &*self.0
+    }
+
     /// Tells entities of a configuration apart, without reading them.
     pub fn address(&self) -> usize {
         Arc::as_ptr(&self.0).cast::<()>().addr()

@@ -78,7 +78,7 @@ impl ProxyEngine {
             Entrant::Inner(parent) => {
                 inherit_client(parent, x, entry);
                 LogSecrets::inherit(parent, x);
-                if let Err(reply) = entry.check_team(x) {
+                if let Err(reply) = entry.check_consumer(x) {
                     return Err(*before_plugins(x, entry, reply.into()));
                 }
             }
@@ -128,7 +128,7 @@ impl ProxyEngine {
             } else if result.is_ok()
                 && (authenticates(instance) || instance.descriptor.may_identify)
             {
-                result = entry.check_team(x);
+                result = entry.check_consumer(x);
             }
 
             if let Some(stopwatch) = &mut stopwatch {

@@ -26,6 +26,7 @@ mod options;
 mod protocols;
 pub mod real_ip;
 mod recorder;
+mod redirects;
 pub mod rejected;
 pub mod request_headers;
 pub mod response_headers;

@@ -18,6 +18,7 @@ use crate::client::{
     Origin, ProxyHop, ResendableBody, SendOptions, TlsOrigin, UpstreamClient, UpstreamError, http2,
 };
 use crate::engine::mirror::IsMirrored;
+use crate::engine::redirects;
 use crate::engine::request_headers::{ForwardOptions, encode_fields, write_head};
 use crate::engine::{ProxyEngine, calls};
 use crate::future::out_of_line;
@@ -82,6 +83,7 @@ impl ProxyEngine {
             body_may_idle: x.hooks.as_ref().is_some_and(|hooks| hooks.body_may_idle),
         };
         if is_http2 && Box::pin(self.attempt_http2(x, selected, outgoing, &options)).await? {
+            redirects::hide_internal_address(x, service, selected);
             return Ok(());
         }
 
@@ -124,7 +126,11 @@ impl ProxyEngine {
                 Err(UpstreamError::Closed) if may_repeat && outgoing.body.can_be_sent() => {
                     was_sent = true;
                 }
-                sent => return sent,
+                Err(error) => return Err(error),
+                Ok(()) => {
+                    redirects::hide_internal_address(x, service, selected);
+                    return Ok(());
+                }
             }
         }
     }

@@ -89,6 +89,12 @@ pub trait ConfigView: Send + Sync {
         self.matching_route(request)
     }
 
+    /// Whether a plugin that serves MCP runs on a route. It gets the snapshot's data for the route.
+    #[doc(hidden)]
+    fn serves_mcp(&self, _route_entry: &dyn Any) -> bool {
+        false
+    }
+
     /// Whether the upstream with this name has a healthy target. `None` if there is no upstream.
     fn is_upstream_healthy(&self, _name: &str) -> Option<bool> {
         None

@@ -63,6 +63,18 @@ impl DiskCache {
         self.save_with_mode(key, value, 0o600).await
     }
 
+    /// Deletes the value with this key. Errors are logged.
+    pub async fn remove(&self, key: &str) {
+        let Some(path) = self.directory.as_ref().map(|it| it.join(file_name(key))) else {
+            return;
+        };
+        if let Err(error) = tokio::fs::remove_file(&path).await
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot delete saved data");
+        }
+    }
+
     async fn save_with_mode(&self, key: &str, value: &impl Serialize, mode: u32) -> io::Result<()> {
         let result = self.write(key, value, mode).await;
         if result.is_err() {

@@ -73,7 +73,7 @@ pub struct PluginReply {
 fn team_rejection(x: &Exchange, entry: &RouteEntry, plugin: &Descriptor) -> Option<PluginReply> {
     Some(PluginReply {
         plugin: plugin.name.into(),
-        reply: entry.check_team(x).err()?,
+        reply: entry.check_consumer(x).err()?,
         unless: None,
     })
 }

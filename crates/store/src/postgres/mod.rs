@@ -22,6 +22,7 @@ mod schema;
 mod server;
 pub mod takeover;
 mod tls;
+mod usage;
 mod watch;
 
 use std::sync::{Arc, Weak};
@@ -41,7 +42,9 @@ use self::server::PostgresServer;
 use super::embedded::position::Position;
 use super::{EmbeddedStore, HistoryLimits, Store, StoreError, StoredRows};
 pub use commands::CommandTable;
-pub use counters::{CountExchange, CountingPeers, CountsByProcess, NodeCounters, OpenCount, SharedWindow};
+pub use counters::{
+    CountExchange, CountingPeers, CountsByProcess, NodeCounters, OpenCount, SharedWindow,
+};
 pub use error::PostgresError;
 pub use health::PostgresHealth;
 pub use kong::KongDatabase;
@@ -50,6 +53,7 @@ pub use login::{DatabaseLogin, LoginSource};
 pub use peers::{MAX_ANNOUNCEMENT, PeerNode, PeerRoster};
 pub use schema::MigrationState;
 pub use server::{PostgresOptions, PostgresTls};
+pub use usage::UsageTable;
 pub use watch::DatabaseCheck;
 
 /// Pause between attempts to reach the server.
@@ -274,6 +278,12 @@ impl PostgresStore {
                 }
             });
         }
+    }
+
+    /// The usage ledger of all nodes.
+    pub fn usage_table(&self) -> Option<UsageTable> {
+        let runtime = self.runtime.as_ref()?.handle().clone();
+        Some(UsageTable::new(runtime, self.server.clone()))
     }
 
     /// For queries to the other nodes.

@@ -187,7 +187,8 @@ pub async fn execute_new(
 pub async fn reset(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
     sqlx::raw_sql(
         "DROP TABLE IF EXISTS troop_state, troop_entities, troop_changes, troop_counters, \
-         troop_history, troop_commands, troop_migrations, troop_takeover, troop_takeover_rows",
+         troop_history, troop_commands, troop_migrations, troop_takeover, troop_takeover_rows, \
+         troop_usage",
     )
     .execute(connection)
     .await?;

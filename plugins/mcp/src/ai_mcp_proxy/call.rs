@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use schema::{Value, json};
 use sha2::{Digest, Sha256};
 use smallvec::SmallVec;
+use troop_kit::limits::plans::DeferredQuota;
 use troop_kit::logs::fields::{self, FieldMode};
 use troop_kit::mcp_call::{McpCall, McpFailure};
 use troop_plugin::{Exchange, Instance};
@@ -116,6 +117,17 @@ impl CallState {
         self.call.failure = outcome
             .failure
             .or((status >= 400).then_some(McpFailure::Code(status.into())));
+        if let (Some(McpFailure::Code(_)), Some(quota)) = (self.call.failure, DeferredQuota::of(x))
+            && !(400..500).contains(&status)
+        {
+            quota.refund(x);
+        }
+
+        // The client has got 200 with an error in the body, which logs would take for a success.
+        if x.error.is_some() && x.response.status == 200 {
+            x.response.status = x.original_status();
+        }
+
         let took = x.timing.finished.unwrap_or(x.timing.started) - x.timing.started;
         let is_rejected = x.error.is_some() && status < 500;
         let exists = self.call.is_known_tool || outcome.is_answered && self.call.failure.is_none();

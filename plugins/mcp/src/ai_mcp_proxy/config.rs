@@ -41,7 +41,7 @@ pub struct Config {
     #[field(one_of(MODES))]
     pub mode: ProxyMode,
     /// REST operations to offer as tools, or options for the tools of servers. Each has a `name`,
-    /// and can have `acl`, `digest`, `exposed_name`, `exposed_description`, `annotations`,
+    /// and can have `acl`, `cost`, `digest`, `exposed_name`, `exposed_description`, `annotations`,
     /// `input_schema` and `output_schema`. A [REST tool](#rest-tools) also has `description`,
     /// `method`, `scheme`, `host`, `path`, `excluded_paths`, `headers` and `query`, and OpenAPI's
     /// `parameters`, `request_body` and `responses`.
@@ -104,6 +104,9 @@ pub struct ToolConfig {
     pub exposed_description: Option<String>,
     /// With `allow`, it replaces `default_acl` for this tool. Without, both apply.
     pub acl: Option<AccessList>,
+    /// What a call counts as in the [quota of a plan](rate-limiting.md#plans). Unset: 1.
+    #[field(extension, between(0, 1_000_000_000))]
+    pub cost: Option<u64>,
     /// SHA-256 of the approved definition, as 64 hexadecimal digits in lower case.
     #[field(len_eq(64), matches("^[0-9a-f]+$"))]
     pub digest: Option<String>,

@@ -3,15 +3,21 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use ahash::AHashSet;
+use parking_lot::Mutex;
 use troop_kit::auth::id_text;
 use troop_kit::limits::budget::{Budget, BudgetOptions, ReservedCost};
 use troop_kit::limits::owner::counter_owner;
 use troop_kit::limits::resets::{counted_credential, counted_id};
 use troop_kit::limits::store::CounterStore;
+use troop_plugin::exchange::Authenticated;
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
-use troop_plugin::{Env, Exchange};
+use troop_plugin::quotas::{CountedConsumer, QuotaUses};
+use troop_plugin::{Env, Exchange, Instance};
+use troop_runtime::services::counters::Moment;
 use troop_runtime::services::printable::{end_of_wait, window_length};
 
+use super::AiMcpProxy;
 use super::config::{LimitConfig, LimitIdentifier, PLUGIN_NAME};
 use super::rights::Caller;
 use crate::kit::error::{RpcError, RpcResult};
@@ -19,7 +25,79 @@ use crate::kit::error::{RpcError, RpcResult};
 pub struct CallLimit {
     pub config: LimitConfig,
     budget: Budget,
+    former: Option<FormerCounter>,
     peaks: PeakReporter,
+}
+
+/// Up to 0.4.0, each group had counters of its own, which are stored for windows of this many
+/// seconds or more.
+const STORED_WINDOW: u64 = 3_600;
+/// How many callers a node remembers whose counts it has moved.
+const MAX_MOVED: usize = 100_000;
+
+/// Such a counter. Its name is a hash, so it can only be migrated once its caller is known.
+struct FormerCounter {
+    budget: Budget,
+    moved: Mutex<AHashSet<String>>,
+}
+
+impl FormerCounter {
+    async fn move_to(&self, current: &Budget, client: &str, now: Moment) {
+        {
+            let mut moved = self.moved.lock();
+            if moved.len() >= MAX_MOVED {
+                moved.clear();
+            }
+            if !moved.insert(client.to_owned()) {
+                return;
+            }
+        }
+
+        match self.budget.used(client, now).await {
+            Some(0) => {}
+            Some(used) => {
+                self.budget.adjust(client, -used.cast_signed(), now);
+                current.adjust(client, used.cast_signed(), now);
+            }
+            None => drop(self.moved.lock().remove(client)),
+        }
+    }
+}
+
+/// The limits that count by consumer, for `GET /consumers/{consumer}/quotas`.
+pub fn quotas<'a>(
+    instance: &'a Instance,
+    consumer: CountedConsumer<'a>,
+    now: Moment,
+) -> QuotaUses<'a> {
+    Box::pin(async move {
+        let plugin = instance.plugin::<AiMcpProxy>();
+        let Some(plugin) = plugin.filter(|_| consumer.credential.is_none()) else {
+            return Vec::new();
+        };
+
+        let member = Authenticated {
+            groups: consumer.configuration.groups_of(consumer.id),
+            ..Authenticated::default()
+        };
+        let (caller, limits) = (
+            Caller::new(&member, consumer.configuration),
+            &plugin.policy.limits,
+        );
+        let client = id_text(counted_id(consumer.configuration, consumer.id));
+
+        let mut quotas = Vec::new();
+        for limit in limits {
+            let (method, tool) = (limit.config.counted_method(), limit.config.tool.as_deref());
+            let applies = applying(limits, method, tool.unwrap_or_default(), Some(&caller))
+                .any(|other| std::ptr::eq(other, limit));
+            if applies && limit.config.identifier == Some(LimitIdentifier::Consumer) {
+                let unit = tool.unwrap_or(method);
+                quotas.extend(limit.budget.quotas(&client, consumer, unit, now).await);
+            }
+        }
+        quotas
+    })
 }
 
 /// The limits that apply to a request. Without a caller, those of all groups.
@@ -59,18 +137,33 @@ impl LimitConfig {
 
 impl CallLimit {
     pub fn new(config: &LimitConfig, env: &Env) -> Self {
-        let namespace = format!("{} {}", counter_owner(env).plugin, config.counter_name());
-        let options = BudgetOptions {
-            plugin: PLUGIN_NAME,
-            namespace: &namespace,
-            store: CounterStore::Cluster(Arc::clone(&env.services)),
-            limit: config.limit,
-            window_seconds: config.window_size,
-            is_sliding: false,
+        let budget = |counted: &LimitConfig| {
+            let namespace = format!("{} {}", counter_owner(env).plugin, counted.counter_name());
+            let options = BudgetOptions {
+                plugin: PLUGIN_NAME,
+                namespace: &namespace,
+                store: CounterStore::Cluster(Arc::clone(&env.services)),
+                limit: config.limit,
+                window_seconds: config.window_size,
+                is_sliding: false,
+            };
+            Budget::new(options, &env.services)
         };
+
+        // What a caller has used stays with them when they move to another group.
+        let mut counted = config.clone();
+        let group = (counted.consumer_group).take_if(|_| config.identifier.is_some());
+        let former = group
+            .filter(|_| config.window_size >= STORED_WINDOW)
+            .map(|_| FormerCounter {
+                budget: budget(config),
+                moved: Mutex::default(),
+            });
+
         Self {
             config: config.clone(),
-            budget: Budget::new(options, &env.services),
+            budget: budget(&counted),
+            former,
             peaks: PeakReporter::new(env),
         }
     }
@@ -78,7 +171,12 @@ impl CallLimit {
     /// `called_tool` is the name for the error, if the limit is for one tool.
     pub async fn reserve(&self, x: &Exchange, called_tool: &str) -> RpcResult<ReservedCost> {
         let now = SystemTime::now().into();
-        let reserved = self.budget.reserve(self.client(x), 1, now).await;
+        let client = self.client(x);
+        if let Some(former) = &self.former {
+            Box::pin(former.move_to(&self.budget, &client, now)).await;
+        }
+
+        let reserved = self.budget.reserve(client, 1, now).await;
         self.report_use(x, reserved.as_ref().map_or(0, |own| own.balance.remaining));
         reserved.map_err(|balance| self.exceeded(called_tool, balance.reset))
     }

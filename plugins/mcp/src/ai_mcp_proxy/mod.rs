@@ -130,9 +130,12 @@
 //! `rpc` of logs have the name that the client has called.
 //!
 //! # Limits
+//! For monthly quotas with a cost for each tool, use a [plan](rate-limiting.md#plans).
+//!
 //! Limits have fixed windows. The nodes of a cluster count together, and so do nodes that share
 //! PostgreSQL. With `database = off`, each node counts by itself. A group's limit replaces the
-//! general one with the same tool and window; of several groups, the highest applies. Without a
+//! general one with the same tool and window; of several groups, the highest applies. A caller
+//! who changes groups keeps their count. Without a
 //! consumer, callers are counted by credential, then by IP address. Rejected calls don't count. A
 //! call that a client sends again with a `requestState`, to give the server the input that it has
 //! asked for, counts again. If the node that owns a counter doesn't respond, each node allows its
@@ -329,7 +332,7 @@
 //! | 502 | A list can't be read, or exceeds 8 MiB, 100 pages or 10,000 entries |
 //!
 //! With status 200, the body is an error or a result with `isError`. If a limit is reached, the
-//! response also has `Retry-After`.
+//! response also has `Retry-After`. Logs and metrics have the error's own status, such as 429.
 //!
 //! A response that has already begun ends with the error as an event, or else is aborted.
 
@@ -351,6 +354,7 @@ mod other_plugins;
 mod passthrough;
 mod pings;
 mod pins;
+mod plan;
 mod policy;
 mod renames;
 mod resources;
@@ -372,6 +376,7 @@ use bytes::Bytes;
 use schema::{Object, Violations};
 use serde::Deserialize;
 use troop_http::Method;
+use troop_kit::limits::plans::DeferredQuota;
 use troop_model::PluginRow;
 use troop_plugin::endpoint::PluginEndpoints;
 use troop_plugin::enterprise::EnterpriseOptions;
@@ -446,6 +451,7 @@ impl Plugin for AiMcpProxy {
     const PROPERTIES: PluginProperties = PluginProperties::new()
         .copyable()
         .sealing_with_id()
+        .with_quotas(limits::quotas)
         .serving_mcp();
     type Config = Config;
 
@@ -494,7 +500,11 @@ impl Plugin for AiMcpProxy {
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
         if !is_for_endpoint(self.policy.config.mode, x) {
-            return self.guard_source(x);
+            self.guard_source(x)?;
+            if DeferredQuota::of(x).is_some() {
+                Box::pin(plan::charge_other_request(&self.policy, x)).await?;
+            }
+            return Ok(());
         }
 
         let later_plugins = match self.policy.config.mode {

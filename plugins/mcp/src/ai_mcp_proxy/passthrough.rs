@@ -7,6 +7,7 @@ use std::sync::Arc;
 use troop_http::message::path_of;
 use troop_http::syntax::is_value;
 use troop_kit::form;
+use troop_kit::limits::plans::DeferredQuota;
 use troop_kit::seal::{MAX_PLAIN, SealKind};
 use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
 use troop_plugin::{Exchange, Reply};
@@ -19,7 +20,7 @@ use super::listener::table::SourceTable;
 use super::policy::{Policy, Rules};
 use super::rights::{Caller, seal_owner};
 use super::screen::{LogFilter, NotificationScreen};
-use super::{input, pins};
+use super::{input, pins, plan};
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::json::quoted;
 use crate::kit::list::{ListKind, Primitive};
@@ -81,6 +82,9 @@ pub async fn access(
             state
                 .admission(x, &editor.caller)
                 .check_pin(&rules, is_approved)?;
+        }
+        if message.method == "tools/call" && DeferredQuota::of(x).is_some() {
+            Box::pin(plan::charge_call(x, plan::cost(&[rules]))).await?;
         }
         if !policy.limits.is_empty() {
             // boxed to keep the future small for routes without limits

@@ -51,6 +51,7 @@ pub struct Policy {
 
 pub struct ToolPolicy {
     acl: Option<AccessList>,
+    pub cost: Option<u64>,
     pub digest: Option<String>,
     /// The fields of the definition that clients get in place of the server's.
     pub overrides: Object,
@@ -75,6 +76,7 @@ impl Policy {
             let rest = config.mode.has_rest_tools().then(|| RestTool::new(&tool));
             let policy = ToolPolicy {
                 acl: tool.acl.clone().filter(|acl| *acl != AccessList::default()),
+                cost: tool.cost,
                 digest: tool.digest.clone(),
                 overrides: tool.overrides(),
                 rest: rest

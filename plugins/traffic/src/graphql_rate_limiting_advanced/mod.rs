@@ -385,6 +385,7 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
         };
 
         let kind = consumer.credential.map_or("client", |_| "credential");
-        plugin.limits.quotas(&format!("{kind}={id}"), now).await
+        let client = format!("{kind}={id}");
+        plugin.limits.quotas(&client, consumer, now).await
     })
 }

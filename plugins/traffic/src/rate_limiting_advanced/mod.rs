@@ -228,8 +228,19 @@ impl Plugin for RateLimitingAdvanced {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        if let Some(usages) = self.state.take(x) {
-            self.limits.set_headers(&usages, x);
+        let Some(usages) = self.state.take(x) else {
+            return;
+        };
+        self.limits.set_headers(&usages, x);
+
+        let compound = self.config.compound_identifier.as_deref();
+        let kinds = effective(&self.config.identifier, compound);
+        let is_per_customer = matches!(
+            kinds,
+            [IdentifierKind::Consumer | IdentifierKind::Credential]
+        );
+        if x.error.is_some() && is_per_customer && x.authenticated.credential.is_some() {
+            (self.limits).refund(&self.client(x), x.timing.started_at.into());
         }
     }
 }
@@ -308,7 +319,7 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
         };
 
         let client = format!("{}={id}\n", kind.name());
-        plugin.limits.quotas(&client, now).await
+        plugin.limits.quotas(&client, consumer, now).await
     })
 }
 

@@ -64,7 +64,9 @@ use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::Value;
 use troop_http::{Body, Headers};
-use troop_kit::limits::limiter::{LimitWindows, Limiter, LimiterOptions, NO_COST, Taken};
+use troop_kit::limits::limiter::{
+    LimitWindows, Limiter, LimiterOptions, NO_COST, QuotaLabel, Taken,
+};
 use troop_kit::limits::store::CounterStore;
 use troop_kit::limits::{self, CounterScope, Identifier};
 use troop_kit::transform::headers;
@@ -73,7 +75,7 @@ use troop_plugin::exchange::ResponseSource;
 use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
-use troop_plugin::quotas::{CountedConsumer, QuotaUse, QuotaUses};
+use troop_plugin::quotas::{CountedConsumer, QuotaUses};
 use troop_plugin::{
     Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState,
 };
@@ -162,9 +164,7 @@ impl Plugin for ResponseRateLimiting {
     const PRIORITY: i32 = 900;
     const PHASES: Phases = Phases::ACCESS.or(Phases::HEADER_FILTER);
     const PURPOSE: Purpose = Purpose::RateLimit;
-    const PROPERTIES: PluginProperties = PluginProperties::new()
-        .with_quotas(quotas)
-        .with_quota_units(quota_units);
+    const PROPERTIES: PluginProperties = PluginProperties::new().with_quotas(quotas);
     type Config = Config;
 
     fn summary(config: &Object) -> Option<String> {
@@ -368,31 +368,14 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
 
         let mut quotas = Vec::new();
         for limit in &plugin.limits {
-            let counts = limit.limiter.read(&identifier, now).await;
-            for window in &limit.windows {
-                quotas.push(QuotaUse {
-                    window: window.period.seconds(),
-                    limit: window.limit,
-                    used: counts.map(|counts| counts[window.period as usize].used as f64),
-                    reset: now.reset(window.period),
-                });
-            }
+            let label = QuotaLabel {
+                quota: None,
+                unit: Some(&limit.name),
+            };
+            quotas.extend((limit.limiter.quotas(&identifier, consumer, label, now)).await);
         }
         quotas
     })
-}
-
-/// The name of the limit for each window that [`quotas`] returns.
-fn quota_units(config: &Value) -> Vec<&str> {
-    let limits = config["limits"].as_object().into_iter().flatten();
-    let mut units = Vec::new();
-    for (name, windows) in limits {
-        let periods = Period::ALL.into_iter();
-        let limited = periods.filter(|period| !windows[period.name()].is_null());
-        units.extend(limited.map(|_| name.as_str()));
-    }
-    units.sort_unstable();
-    units
 }
 
 impl ResponseRateLimiting {

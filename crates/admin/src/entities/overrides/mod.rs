@@ -5,6 +5,7 @@ mod consumer_groups;
 mod consumers;
 pub mod details;
 pub mod plugins;
+mod suspensions;
 pub mod target_health;
 mod targets;
 mod upstreams;
@@ -18,6 +19,7 @@ pub fn endpoints(table: &mut EndpointTable) {
     consumer_groups::endpoints(table);
     consumers::endpoints(table);
     plugins::endpoints(table);
+    suspensions::endpoints(table);
     targets::endpoints(table);
     upstreams::endpoints(table);
     details::endpoints(table);

@@ -14,14 +14,15 @@ use serde_json::Value;
 use troop_model::grouped;
 use troop_plugin::limit_peaks::LimitUse;
 use troop_plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
-use troop_plugin::quotas::QuotaUse;
+use troop_plugin::quotas::{CountedConsumer, QuotaUse};
 use troop_plugin::{Env, Exchange, Reply};
 use troop_runtime::services::counters::{Moment, Period};
 
+use crate::limits::Identifier;
 use crate::limits::headers::LimitHeaderWriter;
+use crate::limits::limiter::QuotaLabel;
 use crate::limits::reasons;
 use crate::limits::store::CounterStore;
-use crate::limits::window::RateWindow;
 use crate::redis_options::RedisOptions;
 use usage::{CountingOptions, LimitCounters};
 
@@ -107,6 +108,8 @@ pub struct AdvancedLimits {
     has_headers: bool,
     /// See [`reasons::scope_of`].
     scope: String,
+    /// The namespace, if the user has chosen it.
+    namespace: Option<String>,
 }
 
 /// The names of a limit's headers.
@@ -152,6 +155,7 @@ impl AdvancedLimits {
             headers,
             has_headers: !config.hide_client_headers.unwrap_or(false),
             scope: reasons::scope_of(env),
+            namespace: super::owner::chosen_namespace(config.namespace, env).map(str::to_owned),
         })
     }
 
@@ -168,18 +172,28 @@ impl AdvancedLimits {
 
     /// What a client has used of each limit. This counts nothing.
     #[doc(hidden)]
-    pub async fn quotas(&self, client: &str, now: Moment) -> Vec<QuotaUse> {
-        let (used, mut quotas) = (self.counters.used(client, now).await, Vec::new());
-        for (at, limit) in self.counters.limits().iter().enumerate() {
-            let end = RateWindow::at(now, limit.length).end();
-            quotas.push(QuotaUse {
-                window: limit.length.div_ceil(1000),
-                limit: limit.limit,
-                used: used.as_ref().map(|used| used[at].ceil()),
-                reset: (end.0 - now.0).div_ceil(1000),
-            });
-        }
-        quotas
+    pub async fn quotas(
+        &self,
+        client: &str,
+        consumer: CountedConsumer<'_>,
+        now: Moment,
+    ) -> Vec<QuotaUse> {
+        let label = QuotaLabel {
+            quota: self.namespace.as_deref(),
+            unit: None,
+        };
+        let client = Identifier::Text(client);
+        (self
+            .counters
+            .limiter()
+            .quotas(&client, consumer, label, now))
+        .await
+    }
+
+    /// Takes back a request that wasn't served, in the windows of a day or more.
+    #[doc(hidden)]
+    pub fn refund(&self, client: &str, at: Moment) {
+        (self.counters.limiter()).refund(&Identifier::Text(client), 1, at);
     }
 
     /// How much of each limit is used after a request. `unit` is what the limits count.

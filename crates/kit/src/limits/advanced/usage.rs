@@ -90,6 +90,10 @@ impl LimitCounters {
         self.limiter.adjust(&Identifier::Text(client), amount, at);
     }
 
+    pub fn limiter(&self) -> &Limiter {
+        &self.limiter
+    }
+
     /// What a client has used of each limit. `None` if the store is unavailable.
     pub async fn used(&self, client: &str, now: Moment) -> Option<Vec<f64>> {
         let counts = self.limiter.read(&Identifier::Text(client), now).await?;

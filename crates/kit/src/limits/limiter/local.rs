@@ -3,7 +3,7 @@
 use troop_ratelimit::room;
 use troop_runtime::services::counters::{Counters, Moment};
 
-use super::{Cost, LimitWindows, Limiter, Taken, WindowLimit};
+use super::{Cost, LimitWindows, Limiter, Taken, WindowLimit, WindowSet};
 use crate::limits::Identifier;
 use crate::limits::window::RateWindow;
 
@@ -28,7 +28,7 @@ impl Limiter {
                 counts.used = used;
             }
             if !result.counted && cost.has_penalty {
-                self.adjust_locally(counters, client, amount, now);
+                self.adjust_locally(counters, client, amount, now, WindowSet::ALL);
             }
             return taken;
         }
@@ -109,13 +109,16 @@ impl Limiter {
         client: &Identifier<'_>,
         amount: i64,
         at: Moment,
+        only: WindowSet,
     ) {
-        for limit in &self.limits {
-            if limit.length.is_none() {
+        for limit in self.limits.iter().filter(|limit| only.has(limit.index)) {
+            let key = self.key(client, limit);
+            match limit.length {
+                Some(_) => self.add(counters, client, limit, amount, at),
                 // As in Kong, the periods without a limit count it too.
-                return counters.add(self.key(client, limit), amount, at);
+                None if only == WindowSet::ALL => return counters.add(key, amount, at),
+                None => counters.add_to(key, limit.span(at).period, amount, at),
             }
-            self.add(counters, client, limit, amount, at);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! allows this node's share of what a client has left, and adds that to them afterward.
 
 mod local;
+mod quotas;
 mod redis;
 mod shared;
 
@@ -11,6 +12,7 @@ pub use troop_ratelimit::Counts;
 use troop_ratelimit::{TakeRequest, TakeResponse};
 use troop_runtime::services::counters::{CounterKey, Moment, Period, Periods};
 
+pub use self::quotas::QuotaLabel;
 use super::store::CounterStore;
 use super::window::RateWindow;
 use super::{CounterScope, CountersUnavailable, Identifier};
@@ -73,10 +75,28 @@ struct WindowLimit {
     /// Its position in [`Taken::counts`].
     index: usize,
     max: u64,
+    /// The limit before it was rounded.
+    configured: f64,
     /// The length of its windows in milliseconds, unless they follow the calendar.
     length: Option<u64>,
     /// The part of its counters' keys that tells it from the plugin's other limits.
     name: String,
+}
+
+/// Some windows of a limiter, with one bit for each position.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct WindowSet(u8);
+
+impl WindowSet {
+    const ALL: Self = Self(u8::MAX);
+
+    fn only(index: usize) -> Self {
+        Self(1 << index)
+    }
+
+    fn has(self, index: usize) -> bool {
+        self.0 & 1 << index != 0
+    }
 }
 
 /// The time that a counter is for.
@@ -123,6 +143,7 @@ impl Limiter {
                     limits.extend(limit.map(|limit| WindowLimit {
                         index,
                         max: limit.ceil().min(MAX_LIMIT) as u64,
+                        configured: limit,
                         length: None,
                         name: options.name.clone().unwrap_or_default(),
                     }));
@@ -133,6 +154,7 @@ impl Limiter {
                     limits.push(WindowLimit {
                         index,
                         max: limit.min(MAX_LIMIT) as u64,
+                        configured: *limit,
                         length: Some(*length),
                         name: length.to_string(),
                     });
@@ -176,18 +198,27 @@ impl Limiter {
     /// Adds an amount to the windows in which a request was counted `at` this time, regardless of
     /// their limits. A negative amount is a refund. This never waits.
     pub fn adjust(&self, client: &Identifier<'_>, amount: i64, at: Moment) {
+        self.adjust_windows(client, amount, at, WindowSet::ALL);
+    }
+
+    fn adjust_windows(&self, client: &Identifier<'_>, amount: i64, at: Moment, only: WindowSet) {
         let amount = amount.clamp(-TakeRequest::MAX_COST, TakeRequest::MAX_COST);
-        match &self.options.store {
-            CounterStore::Local(counters) => self.adjust_locally(counters, client, amount, at),
-            CounterStore::Cluster(services) => {
-                let Some(counters) = services.quota.get() else {
-                    return self.adjust_locally(&services.counters, client, amount, at);
-                };
-                for window in self.shared_request(client, NO_COST, at).windows() {
-                    counters.adjust(window, amount, at.0);
-                }
+        let services = match &self.options.store {
+            CounterStore::Local(own) => return self.adjust_locally(own, client, amount, at, only),
+            CounterStore::Redis(store) => {
+                return self.adjust_in_redis(store, client, amount, at, only);
             }
-            CounterStore::Redis(store) => self.adjust_in_redis(store, client, amount, at),
+            CounterStore::Cluster(services) => services,
+        };
+
+        let Some(counters) = services.quota.get() else {
+            return self.adjust_locally(&services.counters, client, amount, at, only);
+        };
+        let request = self.shared_request(client, NO_COST, at);
+        for (limit, window) in self.limits.iter().zip(request.windows()) {
+            if only.has(limit.index) {
+                counters.adjust(window, amount, at.0);
+            }
         }
     }
 
@@ -201,7 +232,12 @@ impl Limiter {
                     let mut request = self.shared_request(client, NO_COST, now);
                     request.is_estimate = false;
                     let timeout = troop_ratelimit::DECISION_TIMEOUT;
-                    self.indexed(counters.ask(&request, timeout).await?)
+                    let mut response = counters.ask(&request, timeout).await?;
+                    if let Some(exchange) = counters.next_exchange() {
+                        exchange.await;
+                        response = counters.ask(&request, timeout).await?;
+                    }
+                    self.indexed(response)
                 }
                 None => self.take_locally(&services.counters, client, NO_COST, now),
             },

@@ -8,7 +8,7 @@ use troop_runtime::services::redis_counters::{
     FirstRequest, RedisCounter, SyncedCounters, count_and_read,
 };
 
-use super::{Cost, LimitWindows, Limiter, NO_COST};
+use super::{Cost, LimitWindows, Limiter, NO_COST, WindowSet};
 use crate::limits::Identifier;
 use crate::limits::store::RedisStore;
 use crate::limits::window::RateWindow;
@@ -78,7 +78,8 @@ impl Limiter {
         };
 
         let (nodes, is_tolerant) = (store.nodes(), self.options.is_fault_tolerant);
-        let (response, counted) = match store.outage.shares.take(&asked.request, nodes, is_tolerant) {
+        let (response, counted) = match store.outage.shares.take(&asked.request, nodes, is_tolerant)
+        {
             OutageDecision::Undecided => return None,
             OutageDecision::Exhausted(response) => (response, 0),
             OutageDecision::Share(response) => {
@@ -158,10 +159,12 @@ impl Limiter {
         client: &Identifier<'_>,
         amount: i64,
         at: Moment,
+        only: WindowSet,
     ) {
         let mut asked = self.redis_request(client, NO_COST, at);
         let mut is_in_outage = false;
-        for window in asked.request.windows() {
+        let windows = self.limits.iter().zip(asked.request.windows());
+        for (_, window) in windows.filter(|(limit, _)| only.has(limit.index)) {
             let mut known = store.outage.shares.known.lock();
             known.add(*window, amount, at.0);
             is_in_outage |= known.is_decided_alone(window);
@@ -172,6 +175,8 @@ impl Limiter {
             let (prefix, name) = (self.redis_prefix(client), self.options.name.as_deref());
             asked.current = RedisCounter::all(&prefix, name, Period::ALL.into_iter(), at);
         }
+        (asked.current).retain(|counter| only.has(counter.period as usize));
+
         if store.is_synced || is_in_outage {
             store.synced.add(&asked.current, amount);
         } else {

@@ -5,6 +5,7 @@ pub mod changes;
 pub mod controller;
 pub mod counters;
 pub mod expiry;
+pub mod load;
 pub mod misrouted;
 pub mod onset;
 pub mod overload;
@@ -65,6 +66,7 @@ pub fn queries(table: &mut EndpointTable) {
     table.answer::<misrouted::StrayQuery>();
     table.answer::<counters::CounterOverflowQuery>();
     table.answer::<overload::OverloadQuery>();
+    table.answer::<load::RouteLoadQuery>();
 }
 
 /// Looks for problems. `known` are the alerts so far.
@@ -87,6 +89,8 @@ pub async fn evaluate(
     };
     let mut alerts = routes::unusual_requests(context, &round).await;
     rules::maintenance::lower_severity(&mut alerts, &round.catalog);
+    alerts.extend(load::slow_routes(context, &round).await);
+    load::name_busiest_clients(context, &round.catalog, &mut alerts).await;
     alerts.extend(routes::client_errors(context, &at_present(&round)).await);
     let (lost, probed) = routes::lost_requests(context, &round).await;
     alerts.extend(lost);

@@ -21,6 +21,7 @@ pub mod quarantine;
 pub mod redis;
 pub mod reload;
 pub mod requests;
+pub mod slow;
 pub mod store;
 pub mod takeover;
 pub mod targets;
@@ -47,6 +48,8 @@ pub enum AlertRule {
     ClientErrors,
     /// The gateway rejects more requests to a route than usual, or those of an overloaded service.
     Rejections,
+    /// The upstream of a route takes several times as long as usual.
+    Slow,
     /// A canary release was rolled back.
     Canary,
     /// An upstream has unhealthy targets.
@@ -101,6 +104,7 @@ impl AlertRule {
             Self::LostRequests => ("lost_requests", &[CountsRequests, OutlivesEntity]),
             Self::ClientErrors => ("client_errors", &[CountsRequests]),
             Self::Rejections => ("rejections", &[CountsRequests]),
+            Self::Slow => ("slow", &[]),
             Self::Canary => ("canary", &[]),
             Self::Targets => ("targets", &[]),
             Self::McpServerFailing => ("mcp_server_failing", &[]),

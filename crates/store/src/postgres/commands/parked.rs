@@ -1,5 +1,5 @@
-//! The usage of models that a stopping node leaves in the table of commands, for one other node.
-//! Such a row doesn't expire until a node has taken it.
+//! The usage of models that a stopping node of 0.4.0 has left in the table of commands, for one
+//! other node. Such a row doesn't expire until a node has taken it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,18 +8,6 @@ use super::messages::{PARKED_ROWS, TableMessage};
 use super::{CommandTable, PostgresError};
 
 impl CommandTable {
-    /// Stores counts at most once. After an error, they may have been stored.
-    pub async fn park(self: &Arc<Self>, json: &str) -> Result<(), PostgresError> {
-        let table = Arc::clone(self);
-        let row = TableMessage::Parked(json.to_owned()).into_row();
-        let storing = self.runtime.spawn(async move {
-            let mut connection = table.server.connect().await?;
-            let inserting = table.insert(&mut connection, &row);
-            table.server.within(inserting).await.map(drop)
-        });
-        storing.await.unwrap_or(Err(PostgresError::Unconfirmed))
-    }
-
     /// Calls `take` with the JSON of each parked row, which no other node gets. It may block. The
     /// database is only asked if rows may have been parked since the last call.
     pub async fn take_parked(

@@ -7,11 +7,13 @@ use bytes::Bytes;
 use troop_http::query;
 use troop_json::{JsonFields, ParsingMemory, nested_tree_size};
 use troop_kit::llm_usage::{LlmTask, LlmUsage};
+use troop_kit::usage::ModelCaller;
 use troop_plugin::exchange::host_with_port;
-use troop_plugin::model_usage::{ModelCaller, ModelUsage, ModelUsageCounts, UsedModel};
 use troop_plugin::{Env, Exchange, Reply};
 use troop_runtime::aws::signature;
 use troop_runtime::services::http::HttpClient;
+use troop_usage::Ledger;
+use troop_usage::lines::{ModelUsageCounts, UsedModel};
 use uuid::Uuid;
 
 use super::budgets::{RequestBudgets, UncountedWork};
@@ -62,7 +64,7 @@ pub struct ModelTarget {
     /// The placeholders in the name of the model and of its deployment.
     pub placeholders: Vec<String>,
     /// `None` if the node keeps no history.
-    history: Option<Arc<ModelUsage>>,
+    ledger: Arc<Ledger>,
 }
 
 /// What a provider gets.
@@ -109,7 +111,7 @@ impl ModelTarget {
             .collect();
         Self {
             placeholders,
-            history: ModelUsage::for_counting(&env.services),
+            ledger: Ledger::for_counting(&env.services),
             plugin: env.id,
             client: client.unwrap_or(native),
             provider: client.map_or(native, |client| model.api_for(client)),
@@ -547,12 +549,12 @@ impl ModelTarget {
         }
     }
 
-    /// Adds a call to the history that the console shows, unless it has used nothing.
+    /// Adds a call to the usage ledger, unless it has used nothing.
     pub fn count(&self, caller: ModelCaller, model: &str, meter: &TokenMeter) {
         let tokens = meter.tokens();
-        let Some(history) = self.history.as_ref().filter(|_| tokens.total() > 0) else {
+        if tokens.total() == 0 {
             return;
-        };
+        }
 
         // With `preserve`, only the response may say which model has run.
         let name = match (model, &meter.model) {
@@ -570,7 +572,7 @@ impl ModelTarget {
             completion_tokens: tokens.completion,
             cost: self.model.cost_of(tokens),
         };
-        history.count(caller, model, counts);
+        caller.count(&self.ledger, model, counts);
     }
 }
 

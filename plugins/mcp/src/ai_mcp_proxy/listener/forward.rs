@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 use troop_http::{Headers, Method};
+use troop_kit::limits::plans::{DeferredQuota, is_free};
 use troop_kit::mcp_call::{BodyTraceParent, McpFailure};
 use troop_plugin::inner::{self, InnerResponse};
 use troop_plugin::{Exchange, PhaseResult, Reply};
@@ -21,6 +22,7 @@ use crate::ai_mcp_proxy::call::{CallState, ServerCall};
 use crate::ai_mcp_proxy::config::Pinning;
 use crate::ai_mcp_proxy::editor::ResponseEditor;
 use crate::ai_mcp_proxy::handles::{Handles, invalid_handle, send_to};
+use crate::ai_mcp_proxy::plan::{self, RestToolCost};
 use crate::ai_mcp_proxy::policy::{Admission, Policy, Rules};
 use crate::ai_mcp_proxy::rights::Caller;
 use crate::ai_mcp_proxy::screen::{LogFilter, NotificationScreen};
@@ -220,6 +222,8 @@ impl Visit<'_> {
             let mut request = self.prepare(source)?;
             tool.fill(&mut request, source, &message.outline)?;
             *request.shared::<InnerSubject>() = inner;
+            request.shared::<RestToolCost>().0 = plan::cost(all_rules);
+            self.charge(source, all_rules, message).await?;
             admission.count(all_rules, message).await?;
 
             let result = Box::pin(tool.call(self.x, request, source)).await?;
@@ -230,6 +234,7 @@ impl Visit<'_> {
         let mut handles = Handles::new(self.x);
         let mut edits = handles.open_all(&self.policy.keys, &message.outline);
         handles.require_source(source.key)?;
+        self.charge(source, all_rules, message).await?;
         admission.count(all_rules, message).await?;
 
         edits.push((subject.place, quoted(own_name)));
@@ -251,6 +256,22 @@ impl Visit<'_> {
             return Box::pin(elsewhere).await;
         }
         answer
+    }
+
+    /// Counts a tool call in the quota of the caller's plan.
+    async fn charge(
+        &self,
+        source: &Source,
+        all_rules: &[Rules<'_>],
+        message: &ClientMessage<'_>,
+    ) -> RpcResult<()> {
+        if message.method != "tools/call"
+            || DeferredQuota::of(self.x).is_none()
+            || is_free(source.route.service.as_deref())
+        {
+            return Ok(());
+        }
+        Box::pin(plan::charge_call(self.x, plan::cost(all_rules))).await
     }
 
     /// Returns the definition that was checked. Only the tools of servers have one.

@@ -9,8 +9,8 @@ use std::time::Instant;
 use troop_http::Body;
 use troop_kit::form;
 use troop_kit::llm_usage::add_log_field;
+use troop_kit::usage::ModelCaller;
 use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
-use troop_plugin::model_usage::ModelCaller;
 use troop_plugin::{Exchange, PhaseResult, Reply};
 
 use super::call::{self, CallPlan, CallResponse, ModelCall, ProxyState};

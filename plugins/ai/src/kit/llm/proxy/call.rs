@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use troop_kit::llm_usage::{EmbeddingsRequest, LlmUsage, add_log_field};
+use troop_kit::usage::ModelCaller;
 use troop_plugin::Exchange;
-use troop_plugin::model_usage::ModelCaller;
 
 use super::ModelProxy;
 use super::balancer::{ActiveRequest, CallResult};

@@ -46,6 +46,30 @@
 //! Successful responses have the same headers. `X-RateLimit-*` covers each window, `RateLimit-*`
 //! only the one with the fewest requests left.
 //!
+//! A request of a known consumer that the gateway responds to with an error of its own doesn't use
+//! up `day`, `month` or `year`. The same goes for the statuses in `uncounted_statuses`. Shorter
+//! windows count these requests, as they protect the service.
+//!
+//! # Plans
+//! A plan is a consumer group whose limit has a named `quota`:
+//!
+//! ```yaml
+//! consumer_groups:
+//!   - name: pro
+//!     plugins:
+//!       - name: rate-limiting
+//!         config: {quota: api, policy: cluster, minute: 600, month: 100000}
+//! ```
+//!
+//! All limits with that name share their counters, whatever their scope. So a consumer who moves to
+//! another plan keeps what they have used. A service with the tag `troop:no_quota` is left out of
+//! the quota, which are the windows of a day or more.
+//!
+//! On an MCP route, the quota only counts tool calls, each as the `cost` of its
+//! [tool](ai-mcp-proxy.md). A call that ends with a JSON-RPC error doesn't count. A client without
+//! quota can still connect, and the model reads why its calls fail.
+//! [Sell an API](../how-to/sell-an-api.md) has a whole example.
+//!
 //! # Policies
 //! | `policy` | Counters |
 //! |---|---|
@@ -76,8 +100,9 @@
 //! instead.
 //!
 //! # Scope
-//! Global, service, route, consumer or consumer group. Two instances share counters if their
-//! `route` and `service` fields are equal, such as a global one and one for a consumer.
+//! Global, service, route, consumer or consumer group. Without a `quota`, two instances share
+//! counters if their `route` and `service` fields are equal, such as a global one and one for a
+//! consumer.
 //!
 //! # Responses
 //! | Status | Reason |
@@ -85,6 +110,9 @@
 //! | `error_code` | The limit is reached |
 //! | 500 | The counters are unavailable and `fault_tolerant` is `false` |
 
+mod plan;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use schema::check::at;
@@ -93,20 +121,23 @@ use schema::{Check, Object, Record, Violations};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use troop_kit::limits::headers::LimitHeaderWriter;
-use troop_kit::limits::limiter::{Cost, LimitWindows, Limiter, LimiterOptions, Taken};
+use troop_kit::limits::limiter::{Cost, LimitWindows, Limiter, LimiterOptions, QuotaLabel, Taken};
 use troop_kit::limits::store::CounterStore;
 use troop_kit::limits::{self, CounterScope, Identifier};
 use troop_kit::limits::{reasons, rejection, resets};
 use troop_model::grouped;
+use troop_plugin::limit_peaks::{LimitUse, PeakReporter};
 use troop_plugin::limits::{LimitedClient, RequestLimits, WindowLimit};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
-use troop_plugin::quotas::{CountedConsumer, QuotaUse, QuotaUses};
+use troop_plugin::quotas::{CountedConsumer, QuotaUses};
 use troop_plugin::{
     Env, Exchange, Instance, PhaseResult, Phases, Plugin, Purpose, Reply, RequestState,
 };
 use troop_runtime::services::counters::{Moment, Period, Periods};
 use troop_runtime::services::redis::{self, RedisConfig};
+
+use self::plan::{PlanWindows, is_status_pattern};
 
 /// Longer `sync_rate`s are reduced to this.
 const MAX_SYNC_RATE: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -128,16 +159,34 @@ const CHECKED_FIELDS: &[&str] = &[
     "config.year",
     "config.policy",
     "config.sync_rate",
+    "config.limit_by",
+    "config.quota",
+    "config.uncounted_statuses",
 ];
 
 pub struct RateLimiting {
-    config: Config,
-    limits: Periods<Option<f64>>,
+    rules: Arc<LimitRules>,
+    all: Windows,
+    /// Only a named quota has this.
+    plan: Option<PlanWindows>,
     state: RequestState<Usage>,
-    limiter: Limiter,
-    cost: Cost,
+}
+
+/// What all windows of a configuration have in common.
+struct LimitRules {
+    config: Config,
+    has_penalty: bool,
+    /// Whether there is a window of a day or more.
+    has_quota: bool,
     /// See [`reasons::scope_of`].
     scope_name: String,
+    peaks: PeakReporter,
+}
+
+/// Some windows of a configuration, which count a request together.
+struct Windows {
+    limits: Periods<Option<f64>>,
+    limiter: Limiter,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -163,6 +212,12 @@ pub struct Config {
     /// Maximum requests per year.
     #[field(gt(0.0))]
     year: Option<f64>,
+    /// A name, such as `api`. All limits with it share their counters: see [plans](#plans).
+    #[field(extension, len_max(64), matches("^[A-Za-z0-9_.-]+$"))]
+    quota: Option<String>,
+    /// Responses with these statuses don't use up `day`, `month` or `year`, such as `5xx` or `404`.
+    #[field(extension, len_max(100), elements(|status| status.check("status", is_status_pattern)))]
+    uncounted_statuses: Option<Vec<String>>,
     /// What requests are counted by.
     #[field(default = "consumer", one_of(&["consumer", "credential", "ip", "service", "header",
         "path"]))]
@@ -248,71 +303,177 @@ impl Plugin for RateLimiting {
         });
         let (policy, servers) = (config.policy.as_deref(), || config.redis.servers());
         let store = CounterStore::new(policy, servers, sync_period, &env.services)?;
-        let limiter = Limiter::new(LimiterOptions {
-            windows: LimitWindows::Calendar(limits),
-            scope: CounterScope::of(Self::NAME, env),
-            name: None,
-            store,
-            redis_prefix: "ratelimit",
-            is_fault_tolerant: config.fault_tolerant,
-            has_estimates: false,
-        });
-
-        // As in Kong, Redis also counts rejected requests if it is asked about each one.
-        let has_penalty = policy == Some("redis") && sync_period.is_none();
-        Ok(Self {
-            config,
+        let scope = match &config.quota {
+            Some(name) => CounterScope::of_quota(Self::NAME, name, &env.services),
+            None => CounterScope::of(Self::NAME, env),
+        };
+        let windows = |limits| Windows {
             limits,
+            limiter: Limiter::new(LimiterOptions {
+                windows: LimitWindows::Calendar(limits),
+                scope: scope.clone(),
+                name: None,
+                store: store.clone(),
+                redis_prefix: "ratelimit",
+                is_fault_tolerant: config.fault_tolerant,
+                has_estimates: false,
+            }),
+        };
+
+        Ok(Self {
+            all: windows(limits),
+            plan: (config.quota.as_ref()).map(|_| PlanWindows::new(limits, windows)),
             state: RequestState::new(env.id),
-            limiter,
-            cost: Cost {
-                amount: 1,
-                has_penalty,
-            },
-            scope_name: reasons::scope_of(env),
+            rules: Arc::new(LimitRules {
+                // As in Kong, Redis also counts rejected requests if it is asked about each one.
+                has_penalty: policy == Some("redis") && sync_period.is_none(),
+                has_quota: limits[FIRST_LONG..].iter().any(Option::is_some),
+                scope_name: reasons::scope_of(env),
+                peaks: PeakReporter::new(env),
+                config,
+            }),
         })
     }
 
     fn access_may_wait(&self) -> bool {
-        self.limiter.may_wait()
+        self.all.limiter.may_wait()
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
-        let now = Moment::from(x.timing.started_at);
-        let Ok(taken) = self.limiter.take(&self.identifier(x), self.cost, now).await else {
-            return Err(Reply::unexpected("the counters are unavailable"));
+        let windows = match &self.plan {
+            Some(plan) => plan.for_request(&self.all, &self.rules, x),
+            None => Some(&self.all),
         };
-        let usage = Usage::new(&self.limits, &taken, now);
-        if !usage.exceeded {
-            if !self.config.hide_client_headers {
-                self.state.set(x, usage);
-            }
+        let Some(windows) = windows else {
             return Ok(());
-        }
+        };
 
-        let reply = rejection(self.config.error_code, self.config.error_message.as_deref());
-        let mut reply = reply.because(self.reason(usage.tightest, now));
-        if !self.config.hide_client_headers {
-            usage.set_headers(
-                &self.limits,
-                LimitHeaderWriter::for_rejection(&mut reply.headers),
-            );
-            reply
-                .headers
-                .set("Retry-After", itoa::Buffer::new().format(usage.reset));
+        let usage = self.rules.take(windows, x, 1).await?;
+        if !self.rules.config.hide_client_headers || self.rules.has_quota {
+            self.state.set(x, usage);
         }
-        Err(reply)
+        Ok(())
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        if let Some(usage) = self.state.take(x) {
-            let remaining = usage.remaining[usage.tightest as usize];
-            usage.set_headers(&self.limits, LimitHeaderWriter::for_response(x, remaining));
+        if let Some(mut usage) = self.state.take(x) {
+            if self.rules.has_quota && usage.has_quota() && self.rules.is_uncounted(x) {
+                self.rules.refund(&self.all, x, &mut usage);
+            }
+            self.rules.set_headers(&self.all, &usage, x);
+        }
+        if self.plan.is_some() {
+            plan::finish_deferred(x);
         }
     }
 }
 
-impl RateLimiting {
+/// The position of the first period whose window is a quota, and not just a rate.
+const FIRST_LONG: usize = Period::Day as usize;
+
+impl LimitRules {
+    /// Counts a cost in these windows, or rejects the request.
+    async fn take(&self, windows: &Windows, x: &Exchange, amount: u64) -> Result<Usage, Reply> {
+        let (now, has_penalty) = (Moment::from(x.timing.started_at), self.has_penalty);
+        let (client, cost) = (
+            self.identifier(x),
+            Cost {
+                amount,
+                has_penalty,
+            },
+        );
+        let Ok(taken) = windows.limiter.take(&client, cost, now).await else {
+            return Err(Reply::unexpected("the counters are unavailable"));
+        };
+
+        let usage = Usage::new(&windows.limits, &taken, amount, now);
+        if self.has_quota && self.counts_customer(x) {
+            self.report(windows, &taken, amount, x);
+            if has_penalty && usage.exceeded {
+                windows.limiter.refund(&client, amount, now);
+            }
+        }
+        if usage.exceeded {
+            return Err(self.rejection(windows, &usage, now));
+        }
+        Ok(usage)
+    }
+
+    fn rejection(&self, windows: &Windows, usage: &Usage, now: Moment) -> Reply {
+        let (period, config) = (usage.tightest, &self.config);
+        let limit = windows.limits[period as usize].unwrap_or_default();
+        let reason =
+            reasons::limit_reached(&self.scope_name, limit, period.name(), now.end(period));
+
+        let mut reply =
+            rejection(config.error_code, config.error_message.as_deref()).because(reason);
+        if !config.hide_client_headers {
+            let headers = LimitHeaderWriter::for_rejection(&mut reply.headers);
+            usage.set_headers(&windows.limits, headers);
+            (reply.headers).set("Retry-After", itoa::Buffer::new().format(usage.reset));
+        }
+        reply
+    }
+
+    fn set_headers(&self, windows: &Windows, usage: &Usage, x: &mut Exchange) {
+        if !self.config.hide_client_headers {
+            let remaining = usage.remaining[usage.tightest as usize];
+            usage.set_headers(
+                &windows.limits,
+                LimitHeaderWriter::for_response(x, remaining),
+            );
+        }
+    }
+
+    /// Whether the counters are those of a known client. Those of an address protect the service,
+    /// for example from guesses, so they get no refunds.
+    fn counts_customer(&self, x: &Exchange) -> bool {
+        let limit_by = LimitedClient::named(self.config.limit_by.as_deref());
+        x.authenticated.credential.is_some()
+            && matches!(
+                limit_by,
+                LimitedClient::Consumer | LimitedClient::Credential
+            )
+    }
+
+    /// Whether the response is one that doesn't use up a quota.
+    fn is_uncounted(&self, x: &Exchange) -> bool {
+        let mut patterns = self.config.uncounted_statuses.iter().flatten();
+        x.error.is_some() && self.counts_customer(x)
+            || patterns.any(|pattern| plan::matches_status(pattern, x.original_status()))
+    }
+
+    fn refund(&self, windows: &Windows, x: &Exchange, usage: &mut Usage) {
+        let at = Moment::from(x.timing.started_at);
+        windows.limiter.refund(&self.identifier(x), usage.cost, at);
+        for remaining in &mut usage.remaining[FIRST_LONG..] {
+            *remaining += usage.cost as f64;
+        }
+    }
+
+    /// Tells operators about the quotas that a consumer has nearly used up.
+    fn report(&self, windows: &Windows, taken: &Taken, cost: u64, x: &Exchange) {
+        let Some(consumer) = &x.authenticated.consumer else {
+            return;
+        };
+
+        let now = Moment::from(x.timing.started_at);
+        for period in &Period::ALL[FIRST_LONG..] {
+            let Some(limit) = windows.limits[*period as usize] else {
+                continue;
+            };
+            let counted = if taken.is_allowed { cost } else { 0 };
+            let found = LimitUse {
+                used: taken.counts[*period as usize].used as f64 + counted as f64,
+                limit,
+                window_seconds: period.seconds(),
+                unit: "requests",
+            };
+            let name = self.config.quota.as_deref();
+            (self.peaks).report_quota(consumer.id, found, name, || now.end(*period));
+        }
+    }
+
     fn identifier<'a>(&self, x: &'a Exchange) -> Identifier<'a> {
         let found = match self.config.limit_by.as_deref() {
             Some("credential") => resets::counted_credential(x),
@@ -332,12 +493,6 @@ impl RateLimiting {
         };
         found.unwrap_or_else(|| limits::address(x))
     }
-
-    /// Why a request is rejected whose window of this period has nothing left.
-    fn reason(&self, period: Period, now: Moment) -> String {
-        let limit = self.limits[period as usize].unwrap_or_default();
-        reasons::limit_reached(&self.scope_name, limit, period.name(), now.end(period))
-    }
 }
 
 fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment) -> QuotaUses<'a> {
@@ -345,22 +500,16 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
         let Some(plugin) = instance.plugin::<RateLimiting>() else {
             return Vec::new();
         };
-        let limit_by = plugin.config.limit_by.as_deref();
-        let Some(identifier) = resets::asked_client(consumer, limit_by) else {
+        let config = &plugin.rules.config;
+        let Some(client) = resets::asked_client(consumer, config.limit_by.as_deref()) else {
             return Vec::new();
         };
 
-        let (counts, mut quotas) = (plugin.limiter.read(&identifier, now).await, Vec::new());
-        for (period, limit) in Period::ALL.into_iter().zip(plugin.limits) {
-            let Some(limit) = limit else { continue };
-            quotas.push(QuotaUse {
-                window: period.seconds(),
-                limit,
-                used: counts.map(|counts| counts[period as usize].used as f64),
-                reset: now.reset(period),
-            });
-        }
-        quotas
+        let label = QuotaLabel {
+            quota: config.quota.as_deref(),
+            unit: None,
+        };
+        (plugin.all.limiter.quotas(&client, consumer, label, now)).await
     })
 }
 
@@ -368,6 +517,8 @@ fn quotas<'a>(instance: &'a Instance, consumer: CountedConsumer<'a>, now: Moment
 #[derive(Debug, PartialEq)]
 struct Usage {
     exceeded: bool,
+    cost: u64,
+    /// It is infinite for the periods that haven't counted the request.
     remaining: Periods<f64>,
     /// The window with the fewest remaining requests; if equal, the longer one.
     tightest: Period,
@@ -376,8 +527,8 @@ struct Usage {
 }
 
 impl Usage {
-    fn new(limits: &Periods<Option<f64>>, taken: &Taken, now: Moment) -> Self {
-        let this = if taken.is_allowed { 1.0 } else { 0.0 };
+    fn new(limits: &Periods<Option<f64>>, taken: &Taken, cost: u64, now: Moment) -> Self {
+        let this = if taken.is_allowed { cost as f64 } else { 0.0 };
         let mut remaining = [f64::INFINITY; 6];
         let mut tightest = Period::Second;
         for period in Period::ALL {
@@ -390,10 +541,15 @@ impl Usage {
         }
         Self {
             exceeded: !taken.is_allowed,
+            cost,
             remaining,
             tightest,
             reset: now.reset(tightest),
         }
+    }
+
+    fn has_quota(&self) -> bool {
+        self.remaining[FIRST_LONG..].iter().any(|it| it.is_finite())
     }
 
     /// Adds Kong's rate-limit headers.
@@ -415,8 +571,8 @@ impl Usage {
             "X-RateLimit-Remaining-Year",
         ];
         for (n, limit) in limits.iter().enumerate() {
-            if let Some(limit) = limit {
-                headers.set(LIMIT[n], *limit);
+            if let Some(limit) = limit.filter(|_| self.remaining[n].is_finite()) {
+                headers.set(LIMIT[n], limit);
                 headers.set(REMAINING[n], self.remaining[n]);
             }
         }
@@ -441,7 +597,9 @@ fn request_limits(config: &Object) -> RequestLimits {
     RequestLimits {
         windows: windows.collect(),
         per: LimitedClient::named(at(config, "limit_by").as_str()),
-        namespace: None,
+        namespace: at(config, "quota")
+            .as_str()
+            .map(|name| format!("{policy} {name}")),
         is_shared: policy == "redis" || policy == "cluster",
         is_sliding: false,
         has_penalty: policy == "redis" && !is_synced,
@@ -454,6 +612,7 @@ fn check_config(row: &Map<String, Value>) -> Result<(), Violations> {
         return Ok(());
     };
     limits::check_order(config, "The").map_err(|text| Violations::field("config", text))?;
+    plan::check(config).map_err(|text| Violations::field("config", text))?;
     let sync_rate = config
         .get("sync_rate")
         .and_then(Value::as_f64)
@@ -470,185 +629,4 @@ fn check_config(row: &Map<String, Value>) -> Result<(), Violations> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-    use std::time::SystemTime;
-
-    use serde_json::json;
-    use troop_http::Headers;
-    use troop_plugin::testing::{consumer, exchange, plugin, rejected_config, run, values};
-
-    use super::*;
-
-    /// A quarter past noon, 2024-03-01.
-    fn moment() -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_secs(1_709_295_300)
-    }
-
-    fn at(seconds: u64, headers: &[(&str, &str)]) -> Exchange {
-        let mut x = exchange("GET", "/here", headers);
-        x.timing.started_at = moment() + Duration::from_secs(seconds);
-        x
-    }
-
-    fn ask(plugin: &RateLimiting, x: &mut Exchange) -> Result<Headers, Reply> {
-        run(Plugin::access(plugin, x))?;
-        plugin.header_filter(x);
-        Ok(x.response.headers.clone())
-    }
-
-    fn told(headers: &Headers) -> Vec<String> {
-        headers
-            .iter()
-            .map(|(n, v)| {
-                format!(
-                    "{}: {}",
-                    String::from_utf8_lossy(n),
-                    String::from_utf8_lossy(v)
-                )
-            })
-            .collect()
-    }
-
-    #[test]
-    fn passes_up_to_the_limit_and_tells_what_is_left() {
-        let plugin: RateLimiting = plugin(json!({"minute": 2, "hour": 100}));
-        let headers = ask(&plugin, &mut at(18, &[])).unwrap();
-        assert_eq!(
-            told(&headers),
-            [
-                "X-RateLimit-Limit-Minute: 2",
-                "X-RateLimit-Remaining-Minute: 1",
-                "X-RateLimit-Limit-Hour: 100",
-                "X-RateLimit-Remaining-Hour: 99",
-                "RateLimit-Limit: 2",
-                "RateLimit-Remaining: 1",
-                "RateLimit-Reset: 42"
-            ]
-        );
-        ask(&plugin, &mut at(18, &[])).unwrap();
-        let reply = ask(&plugin, &mut at(20, &[])).unwrap_err();
-        assert_eq!(reply.status, 429);
-        assert_eq!(
-            reply.body,
-            troop_plugin::reply::ReplyBody::Message("API rate limit exceeded".to_owned())
-        );
-        assert_eq!(
-            told(&reply.headers),
-            [
-                "X-RateLimit-Limit-Minute: 2",
-                "X-RateLimit-Remaining-Minute: 0",
-                "X-RateLimit-Limit-Hour: 100",
-                "X-RateLimit-Remaining-Hour: 98",
-                "RateLimit-Limit: 2",
-                "RateLimit-Remaining: 0",
-                "RateLimit-Reset: 40",
-                "Retry-After: 40"
-            ]
-        );
-        let headers = ask(&plugin, &mut at(60, &[])).unwrap();
-        assert_eq!(values(&headers, "X-RateLimit-Remaining-Hour"), ["97"]);
-    }
-
-    #[test]
-    fn of_two_windows_with_as_much_left_the_longer_is_told() {
-        let plugin: RateLimiting = plugin(json!({"second": 2, "minute": 2}));
-        let headers = ask(&plugin, &mut at(0, &[])).unwrap();
-        assert_eq!(values(&headers, "RateLimit-Reset"), ["60"]);
-    }
-
-    #[test]
-    fn answers_as_configured_and_hides_headers() {
-        let config = json!({"minute": 1, "error_code": 403, "error_message": "enough",
-            "hide_client_headers": true});
-        let plugin: RateLimiting = plugin(config);
-        assert!(ask(&plugin, &mut at(0, &[])).unwrap().is_empty());
-        let reply = ask(&plugin, &mut at(0, &[])).unwrap_err();
-        assert_eq!((reply.status, reply.headers.len()), (403, 0));
-    }
-
-    #[test]
-    fn counts_by_what_limit_by_says() {
-        for (limit_by, changed, remaining) in [
-            ("header", "header", "8"),
-            ("header", "address", "7"),
-            ("ip", "address", "8"),
-            ("ip", "header", "7"),
-            ("path", "path", "8"),
-            ("path", "address", "7"),
-            ("consumer", "consumer", "8"),
-            ("credential", "consumer", "7"),
-        ] {
-            let config = json!({"minute": 9, "limit_by": limit_by, "header_name": "x-who",
-                "path": "/here"});
-            let plugin: RateLimiting = plugin(config);
-            ask(&plugin, &mut at(0, &[("X-Who", "a")])).unwrap();
-            let mut x = at(0, &[("X-Who", "a")]);
-            match changed {
-                "header" => x.request.headers.set("x-who", "b"),
-                "address" => x.client.ip = [10, 0, 0, 1].into(),
-                "path" => x.path = "/there".to_owned(),
-                _ => x.authenticated.consumer = Some(Arc::new(consumer("bob"))),
-            }
-            assert_eq!(
-                values(&ask(&plugin, &mut x).unwrap(), "RateLimit-Remaining"),
-                [remaining],
-                "limited by {limit_by}, another {changed}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_network_of_ipv6_has_one_limit() {
-        let plugin: RateLimiting = plugin(json!({"minute": 9}));
-        for (address, remaining) in [
-            ("2001:db8::1", "8"),
-            ("2001:db8::2:0:0:1", "7"),
-            ("2001:db8:0:1::1", "8"),
-            ("192.0.2.1", "8"),
-            ("::ffff:192.0.2.1", "7"),
-            ("192.0.2.2", "8"),
-        ] {
-            let mut x = at(0, &[]);
-            x.client.ip = address.parse().expect("an address");
-            let headers = ask(&plugin, &mut x).unwrap();
-            assert_eq!(
-                values(&headers, "RateLimit-Remaining"),
-                [remaining],
-                "{address}"
-            );
-        }
-    }
-
-    #[test]
-    fn refuses_configurations_in_kongs_words() {
-        assert_eq!(
-            rejected_config::<RateLimiting>(json!({})),
-            json!({"@entity": ["at least one of these fields must be non-empty: 'config.second', \
-                'config.minute', 'config.hour', 'config.day', 'config.month', 'config.year'"]})
-        );
-        assert_eq!(
-            rejected_config::<RateLimiting>(json!({"second": 10, "minute": 5})),
-            json!({"config": "The limit for minute(5.0) cannot be lower than the limit for \
-                second(10.0)"})
-        );
-        assert_eq!(
-            rejected_config::<RateLimiting>(json!({"minute": 5, "limit_by": "header"})),
-            json!({"@entity": ["failed conditional validation given value of field \
-                'config.limit_by'"], "config": {"header_name": "required field missing"}})
-        );
-        assert_eq!(
-            rejected_config::<RateLimiting>(json!({"minute": 5, "policy": "redis"})),
-            json!({"@entity": ["failed conditional validation given value of field \
-                'config.policy'"], "config": {"redis": {"host": "required field missing"}}})
-        );
-        assert_eq!(
-            rejected_config::<RateLimiting>(json!({"minute": 5, "sync_rate": 1})),
-            json!({"config": "sync_rate can only be used with the redis policy"})
-        );
-        assert_eq!(
-            rejected_config::<RateLimiting>(json!({"minute": 0})),
-            json!({"config": {"minute": "value must be greater than 0"}})
-        );
-    }
-}
+mod tests;

@@ -1,10 +1,12 @@
-//! `/consumers/{consumer}/quotas`: reads and resets what a consumer has used of its rate limits.
+//! `/consumers/{consumer}/quotas`: reads, credits and resets what a consumer has used of its
+//! limits.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+pub(crate) mod backup;
+mod limits;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use actix_web::rt::task::spawn_blocking;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use schema::EntityType;
@@ -15,24 +17,24 @@ use troop_admin_core::access::permissions::AdminAction;
 use troop_admin_core::all_nodes::{self, NodeLabel, NodeQuery};
 use troop_admin_core::context::AdminContext;
 use troop_admin_core::last_use;
-use troop_admin_core::rate_limits::is_per_node;
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_authority::{ChangeOrigin, ChangeSource};
 use troop_catalog::{Catalog, Change, RowKey};
 use troop_model::{Consumer, PluginRow, Route, Service};
-use troop_plugin::quotas::{self, CountedConsumer, QuotaReader, QuotaUse};
-use troop_plugin::{ConfigView, Instance, entities, registry};
+use troop_plugin::entities;
+use troop_plugin::quotas::{self, QuotaUse};
 use troop_runtime::services::counters::Moment;
-use troop_snapshot::Snapshot;
 use uuid::Uuid;
+
+pub use self::limits::limiting_plugins;
+use self::limits::{ConsumerLimits, CountedWindow, CounterName, PluginWindows, RateLimit};
 
 const PATH: &str = "/consumers/{consumers}/quotas";
 /// Maximum number of plugins in a response. Each can be a question to Redis or to another node.
 const MAX_PLUGINS: usize = 200;
-/// Maximum number of credentials whose counters are read.
-const MAX_CREDENTIALS: usize = 20;
+const MAX_CREDIT: u64 = 500_000_000_000;
 
 pub fn endpoints(table: &mut EndpointTable) {
     table.answer::<LocalQuotasQuery>();
@@ -41,97 +43,13 @@ pub fn endpoints(table: &mut EndpointTable) {
         .summary("What a consumer has used of its rate limits")
         .for_operators();
     table
+        .set(PATH, "PATCH", handler(credit))
+        .summary("Give a consumer back a part of a quota")
+        .for_operators();
+    table
         .set(PATH, "DELETE", handler(reset))
         .summary("Reset a consumer's rate limits and budgets")
         .for_operators();
-}
-
-/// A running rate limit that applies to a consumer on some route.
-struct RateLimit {
-    instance: Instance,
-    reader: QuotaReader,
-    is_per_node: bool,
-}
-
-/// A window of a limit, with the credential if the limit counts by that.
-#[derive(Serialize, Deserialize)]
-pub struct CountedWindow {
-    #[serde(flatten)]
-    window: QuotaUse,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    credential: Option<Uuid>,
-}
-
-/// The ID of a plugin, and its windows for the consumer or for one credential.
-type PluginWindows = (Uuid, Vec<CountedWindow>);
-
-/// The rate limits of a consumer, and the configuration that they are from.
-struct ConsumerLimits {
-    consumer: Uuid,
-    credentials: Vec<Uuid>,
-    configuration: Arc<dyn ConfigView>,
-    limits: BTreeMap<Uuid, RateLimit>,
-}
-
-impl ConsumerLimits {
-    /// Looks at all routes, so it may block. `None` while the node starts.
-    fn find(context: &AdminContext, consumer: Uuid) -> Option<Self> {
-        let configuration = context.services.configuration.load()?;
-        let snapshot = configuration.as_any().downcast_ref::<Snapshot>()?;
-        let groups = configuration.groups_of(consumer);
-
-        let mut limits = BTreeMap::new();
-        for entry in snapshot.served_routes() {
-            let plugins = entry.plan.plugins.iter();
-            for instance in plugins.filter_map(|planned| planned.pick(Some(consumer), &groups)) {
-                if let Some(reader) = instance.descriptor.properties.quota_reader()
-                    && !limits.contains_key(&instance.id)
-                    && let Some(row) = configuration.get::<PluginRow>(instance.id)
-                {
-                    let limit = RateLimit {
-                        instance: instance.clone(),
-                        reader,
-                        is_per_node: is_per_node(&row.name, &row.config),
-                    };
-                    limits.insert(instance.id, limit);
-                }
-            }
-        }
-
-        let credentials = credentials_of(&snapshot.catalog, consumer);
-        Some(Self {
-            consumer,
-            credentials: credentials.take(MAX_CREDENTIALS).collect(),
-            configuration: Arc::clone(&configuration),
-            limits,
-        })
-    }
-
-    async fn read(&self, limit: &RateLimit) -> Vec<PluginWindows> {
-        let credentials = self.credentials.iter().copied().map(Some);
-        let clients = std::iter::once(None).chain(credentials);
-
-        let mut found = Vec::new();
-        for credential in clients {
-            let id = credential.map(|id| id.to_string());
-            let consumer = CountedConsumer {
-                id: self.consumer,
-                credential: id.as_deref(),
-                configuration: &*self.configuration,
-            };
-            let now = Moment::from(SystemTime::now());
-            let windows = (limit.reader)(&limit.instance, consumer, now).await;
-
-            if !windows.is_empty() {
-                let counted = |window| CountedWindow { window, credential };
-                found.push((
-                    limit.instance.id,
-                    windows.into_iter().map(counted).collect(),
-                ));
-            }
-        }
-        found
-    }
 }
 
 /// Asks nodes about the limits that each of them counts by itself.
@@ -150,22 +68,20 @@ impl NodeQuery for LocalQuotasQuery {
     }
 
     fn respond(self, context: &AdminContext) -> Self::Response {
-        let Some(found) = ConsumerLimits::find(context, self.consumer) else {
+        let Some(found) = ConsumerLimits::find(context, &[self.consumer]).pop() else {
             return Vec::new();
         };
         let asked = self.plugins.iter().filter_map(|id| found.limits.get(id));
         let local = asked.filter(|limit| limit.is_per_node);
         local
-            .filter_map(|limit| found.read(limit).now_or_never())
+            .filter_map(|limit| found.read(limit, now(), None).now_or_never())
             .flatten()
             .collect()
     }
 }
 
-fn credentials_of(catalog: &Catalog, consumer: Uuid) -> impl Iterator<Item = Uuid> {
-    last_use::credentials()
-        .flat_map(move |entity| catalog.children(entity.name, "consumer", consumer))
-        .map(|row| row.id)
+fn now() -> Moment {
+    SystemTime::now().into()
 }
 
 fn consumer_in_path(call: &AdminRequest) -> Result<Uuid, AdminResponse> {
@@ -175,10 +91,9 @@ fn consumer_in_path(call: &AdminRequest) -> Result<Uuid, AdminResponse> {
 }
 
 async fn list(call: AdminRequest) -> AdminResult {
-    let (consumer, context) = (consumer_in_path(&call)?, Arc::clone(&call.context));
+    let consumer = consumer_in_path(&call)?;
     let _turn = all_nodes::turn().await?;
-    let found = spawn_blocking(move || ConsumerLimits::find(&context, consumer)).await;
-    let Some(found) = found.map_err(|_| AdminResponse::unexpected())? else {
+    let Some(found) = ConsumerLimits::of_all(&call, vec![consumer]).await?.pop() else {
         return Ok(AdminResponse::ok(&json!({"data": [], "missing_nodes": []})));
     };
 
@@ -190,7 +105,12 @@ async fn list(call: AdminRequest) -> AdminResult {
         .partition(|limit| limit.is_per_node);
 
     let (mut data, mut missing) = (Vec::new(), Vec::new());
-    let read = join_all(shared.into_iter().map(|limit| found.read(limit))).await;
+    let read = join_all(
+        shared
+            .into_iter()
+            .map(|limit| found.read(limit, now(), None)),
+    )
+    .await;
     for (plugin, windows) in read.into_iter().flatten() {
         data.extend(describe(&call.catalog, plugin, &windows, None));
     }
@@ -227,10 +147,6 @@ fn describe(
         Some(json!({"id": id, "name": name}))
     };
 
-    let descriptor = registry::plugin(&row.name);
-    let units = descriptor.map(|plugin| plugin.properties.quota_units(&row.config));
-    let mut units = units.into_iter().flatten();
-
     let is_visible =
         |id: Uuid| last_use::credentials().any(|entity| catalog.get(entity.name, &id).is_some());
     let visible = windows
@@ -242,9 +158,6 @@ fn describe(
         if let Some(id) = window.credential {
             entry["credential"] = json!({"id": id, "name": null});
         }
-        if let Some(unit) = units.next() {
-            entry["unit"] = unit.into();
-        }
         entry["plugin"] = json!({"id": plugin, "name": row.name});
         entry["route"] = json!(reference(Route::entity().name, row.route));
         entry["service"] = json!(reference(Service::entity().name, row.service));
@@ -252,6 +165,80 @@ fn describe(
         entry
     });
     entries.collect()
+}
+
+/// Lowers the count of one long quota.
+async fn credit(call: AdminRequest) -> AdminResult {
+    let consumer = consumer_in_path(&call)?;
+    // A quota can belong to a global limit, or to one of another team.
+    if let Some(user) = &call.user {
+        user.require_all_rows(AdminAction::Update)?;
+    }
+    let invalid = |message: String| AdminResponse::message(400, message);
+    if let Some(field) = call
+        .body_fields()
+        .find(|it| !["credit", "quota"].contains(it))
+    {
+        return Err(invalid(format!("{field}: unknown field")));
+    }
+
+    // A form has its numbers as text.
+    let amount = call.body_field("credit");
+    let amount = amount.and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
+    let amount = amount.filter(|amount| (1..=MAX_CREDIT).contains(amount));
+    let amount = amount.ok_or_else(|| invalid("credit: expected a whole number above 0".into()))?;
+    let name = call
+        .body_field("quota")
+        .map(|name| name.as_str().unwrap_or_default());
+
+    let found = ConsumerLimits::of_all(&call, vec![consumer]).await?.pop();
+    let (found, now) = (found.ok_or_else(AdminResponse::unexpected)?, now());
+    let chosen = choose_quota(found.long_quotas(now, None).await, name).map_err(invalid)?;
+    let Some(used) = chosen
+        .values()
+        .try_fold(0.0, |most, it| Some(it.used?.max(most)))
+    else {
+        return Err(AdminResponse::message(503, "the counters are unavailable"));
+    };
+    if used < amount as f64 {
+        let hint = "to allow more than its plan, give the consumer a rate-limiting of its own";
+        return Err(invalid(format!("credit: the consumer has only used {used}")).hint(hint));
+    }
+
+    // A day can have less than its month.
+    let lower = |counter: &CounterName, quota: &QuotaUse| {
+        let amount = quota.used?.clamp(0.0, amount as f64) as i64;
+        chosen.contains_key(counter).then_some(-amount)
+    };
+    found.long_quotas(now, Some(&lower)).await;
+    tracing::info!(%consumer, amount, user = call.sender(), "quota of a consumer credited");
+    list(call).await
+}
+
+/// The windows of the quota with this name, or of the only one.
+fn choose_quota(
+    mut all: BTreeMap<CounterName, QuotaUse>,
+    name: Option<&str>,
+) -> Result<BTreeMap<CounterName, QuotaUse>, String> {
+    all.retain(|counter, _| counter.credential.is_none() && counter.unit.is_none());
+    let names = BTreeSet::from_iter(all.keys().map(|counter| counter.quota.clone()));
+    let is_clear = name.map_or(names.len() == 1, |name| names.contains(name));
+    if names.is_empty() {
+        return Err(
+            "the consumer has no limit of requests for a day or more whose policy is \
+            cluster or redis"
+                .to_owned(),
+        );
+    }
+    if !is_clear {
+        return Err(format!(
+            "quota: expected one of {}",
+            Vec::from_iter(names).join(", ")
+        ));
+    }
+
+    all.retain(|counter, _| name.is_none_or(|name| name == counter.quota));
+    Ok(all)
 }
 
 async fn reset(call: AdminRequest) -> AdminResult {
