@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock};
 use troop_http::host;
 use troop_model::Route;
 use troop_model::captures::Captures;
-use troop_model::route_regex::RouteRegex;
+use troop_model::route_regex::{RouteRegex, required_texts};
 
 use crate::router::comparison::Mismatch;
 use crate::router::pattern::{HeaderPattern, HostPattern, RouteHost};
+use crate::router::shortlist::Requirement;
 use crate::router::{RouterFlavor, RouterInput};
 
 /// A route, with the paths of one kind and length. Other paths of the same route are separate
@@ -50,22 +51,43 @@ pub enum Paths {
 pub struct PathPattern {
     /// A literal prefix of all matches.
     literal: String,
+    /// Other texts that all matches contain.
+    texts: Box<[Box<str>]>,
     source: String,
+    for_ascii: OnceLock<Option<RouteRegex>>,
     compiled: OnceLock<Option<RouteRegex>>,
 }
 
 impl PathPattern {
     fn new(source: &str) -> Self {
+        let literal = super::pattern::literal_prefix(source);
+        let mut texts = required_texts(source);
+        texts.retain(|text| !literal.contains(&**text));
         Self {
-            literal: super::pattern::literal_prefix(source).to_owned(),
+            literal: literal.to_owned(),
+            texts: texts.into(),
             source: source.to_owned(),
+            for_ascii: OnceLock::new(),
             compiled: OnceLock::new(),
         }
     }
 
-    /// The compiled expression, if the path has its literal prefix.
+    /// The compiled expression for this path, unless that lacks one of its literal texts.
     fn of(&self, path: &str) -> Option<&RouteRegex> {
         if !path.starts_with(self.literal.as_str()) {
+            return None;
+        }
+
+        // Once the expression is compiled, it is as quick to notice a missing text.
+        let has_texts = || self.texts.iter().all(|text| path.contains(&**text));
+        if path.is_ascii() && (self.for_ascii.get().is_some() || has_texts()) {
+            let compile = || RouteRegex::of_ascii_path(&self.source);
+            if let Some(regex) = self.for_ascii.get_or_init(compile) {
+                return Some(regex);
+            }
+        }
+
+        if !has_texts() {
             return None;
         }
         self.compiled.get_or_init(|| self.compile()).as_ref()
@@ -281,6 +303,25 @@ impl IndexedRoute {
         any.into_iter()
             .chain(plain.iter().map(|p| &**p))
             .chain(patterns.iter().map(|pattern| pattern.literal.as_str()))
+    }
+
+    /// What matching requests have besides one of the prefixes.
+    pub fn requirement(&self) -> Requirement {
+        let of_value = |wanted: &HeaderPattern| match wanted {
+            HeaderPattern::Exact(value) => Requirement::header_value(value),
+            HeaderPattern::Pattern(_) => Requirement::default(),
+        };
+        let headers = (self.headers.iter())
+            .map(|(_, wanted)| Requirement::Any(wanted.iter().map(of_value).collect()));
+
+        let path = match &self.paths {
+            Paths::Any | Paths::Plain(_) => None,
+            Paths::Patterns(patterns) => {
+                let each = patterns.iter().map(|it| Requirement::path_texts(&it.texts));
+                Some(Requirement::Any(each.collect()))
+            }
+        };
+        Requirement::All(headers.chain(path).collect())
     }
 
     /// Compares the precedence of two entries: by priority, then the older route.

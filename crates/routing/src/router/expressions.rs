@@ -3,7 +3,7 @@
 //! Expressions are evaluated one after the other. Those that require a certain path prefix
 //! (`http.path ^= "/a" && ...`) are stored in the bucket of this prefix, so that a request only
 //! evaluates the buckets for its path. Within a bucket, those that require certain hosts are only
-//! evaluated for these.
+//! evaluated for these, and a long list is narrowed down by a [`Shortlist`].
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
 use ahash::AHashMap;
-use atc_router::ast::{BinaryOperator, Expression, LogicalExpression, Type, Value};
+use atc_router::ast::{BinaryOperator, Expression, LogicalExpression, Predicate, Type, Value};
 use atc_router::context::{Context, Match as Found};
 use atc_router::interpreter::Execute;
 use atc_router::schema::Schema;
@@ -20,9 +20,11 @@ use troop_base::flat_map::{FlatMap, Keyed};
 use troop_http::{host, query};
 use troop_model::Route;
 use troop_model::captures::Captures;
+use troop_model::route_regex::required_texts;
 use uuid::Uuid;
 
 use crate::router::condition::{SimpleCondition, header_values};
+use crate::router::shortlist::{Requirement, Shortlist};
 use crate::router::{RouteMatch, RouterInput};
 
 /// The fields available in expressions.
@@ -82,9 +84,9 @@ pub struct Expressions {
 
 struct ExpressionBucket {
     prefix: String,
-    /// Those that require certain hosts. Each list is sorted by precedence.
-    by_host: AHashMap<Arc<str>, Vec<Arc<RouteExpression>>>,
-    others: Vec<Arc<RouteExpression>>,
+    /// Those that require certain hosts.
+    by_host: AHashMap<Arc<str>, ExpressionList>,
+    others: ExpressionList,
 }
 
 impl ExpressionBucket {
@@ -92,27 +94,51 @@ impl ExpressionBucket {
         let mut members = Vec::from_iter(members);
         members.sort_by(|a, b| b.order.cmp(&a.order));
 
-        let mut bucket = Self {
-            prefix: prefix.to_owned(),
-            by_host: AHashMap::new(),
-            others: Vec::new(),
-        };
+        let (mut by_host, mut others) = (AHashMap::<_, Vec<_>>::new(), Vec::new());
         for member in members {
             if member.hosts.is_empty() {
-                bucket.others.push(Arc::clone(member));
+                others.push(Arc::clone(member));
             }
             for host in &member.hosts {
-                let of_host = bucket.by_host.entry(Arc::clone(host)).or_default();
+                let of_host = by_host.entry(Arc::clone(host)).or_default();
                 of_host.push(Arc::clone(member));
             }
         }
-        bucket
+
+        let by_host = by_host.into_iter();
+        let by_host = by_host.map(|(host, members)| (host, ExpressionList::new(members)));
+        Self {
+            prefix: prefix.to_owned(),
+            by_host: by_host.collect(),
+            others: ExpressionList::new(others),
+        }
     }
 
     /// The members that may match a request for this host.
-    fn lists(&self, host: &str) -> [&[Arc<RouteExpression>]; 2] {
-        let of_host = self.by_host.get(host).map_or(&[][..], Vec::as_slice);
-        [of_host, &self.others]
+    fn lists(&self, host: &str) -> impl Iterator<Item = &ExpressionList> + use<'_> {
+        let lists = [self.by_host.get(host), Some(&self.others)];
+        lists.into_iter().flatten()
+    }
+}
+
+struct ExpressionList {
+    /// Sorted by precedence.
+    members: Vec<Arc<RouteExpression>>,
+    shortlist: Shortlist,
+}
+
+impl ExpressionList {
+    fn new(members: Vec<Arc<RouteExpression>>) -> Self {
+        let shortlist = Shortlist::of(&members, |member| member.requirement.clone());
+        Self { members, shortlist }
+    }
+
+    #[inline]
+    fn candidates<'a>(
+        &'a self,
+        query: &RouterInput<'_>,
+    ) -> impl Iterator<Item = &'a Arc<RouteExpression>> + use<'a> {
+        (self.shortlist.candidates(query)).map(|at| &self.members[at])
     }
 }
 
@@ -122,6 +148,7 @@ struct RouteExpression {
     route_index: usize,
     /// The hosts of which it requires one. Empty if it may match any.
     hosts: Box<[Arc<str>]>,
+    requirement: Requirement,
     condition: RouteCondition,
 }
 
@@ -180,6 +207,7 @@ impl ExpressionsBuilder {
         let prefix = prefix(&expression).unwrap_or_default();
         let hosts = hosts(&expression).unwrap_or_default();
         let hosts = hosts.into_iter().map(Arc::from).collect();
+        let requirement = requirement(&expression);
         let condition = match SimpleCondition::of(&expression) {
             Some(simple) => RouteCondition::Simple(simple),
             None => {
@@ -198,6 +226,7 @@ impl ExpressionsBuilder {
                 order: RouteOrder::of(route),
                 route_index,
                 hosts,
+                requirement,
                 condition,
             }),
         );
@@ -305,6 +334,47 @@ fn hosts(expression: &Expression) -> Option<BTreeSet<&str>> {
     }
 }
 
+/// What matching requests have besides a path prefix and a host.
+fn requirement(expression: &Expression) -> Requirement {
+    let logical = match expression {
+        Expression::Predicate(predicate) => return requirement_of_predicate(predicate),
+        Expression::Logical(logical) => logical.as_ref(),
+    };
+    match logical {
+        LogicalExpression::And(a, b) => match [a, b].map(requirement) {
+            [known, other] | [other, known] if other.says_nothing() => known,
+            both => Requirement::All(both.into()),
+        },
+        LogicalExpression::Or(a, b) => match [a, b].map(requirement) {
+            either if either.iter().any(Requirement::says_nothing) => Requirement::default(),
+            either => Requirement::Any(either.into()),
+        },
+        LogicalExpression::Not(_) => Requirement::default(),
+    }
+}
+
+fn requirement_of_predicate(predicate: &Predicate) -> Requirement {
+    let (field, (is_lowered, _)) = (&predicate.lhs.var_name, predicate.lhs.get_transformations());
+    match (&predicate.op, &predicate.rhs) {
+        _ if is_lowered => Requirement::default(),
+        (BinaryOperator::Regex, Value::Regex(regex)) if field == "http.path" => {
+            Requirement::path_texts(&required_texts(regex.as_str()))
+        }
+        (BinaryOperator::Postfix | BinaryOperator::Contains, Value::String(text))
+            if field == "http.path" && !text.is_empty() =>
+        {
+            Requirement::path_texts(&[text.as_str().into()])
+        }
+        // Other texts can also equal a value that isn't UTF-8.
+        (BinaryOperator::Equals, Value::String(text))
+            if field.starts_with("http.headers.") && text.is_ascii() =>
+        {
+            Requirement::header_value(text)
+        }
+        _ => Requirement::default(),
+    }
+}
+
 impl Expressions {
     /// The first matching expression.
     #[inline]
@@ -322,7 +392,7 @@ impl Expressions {
 
         for bucket in self.buckets_of(query.path) {
             for members in bucket.lists(&host) {
-                for member in members {
+                for member in members.candidates(query) {
                     if best_order > Some(&member.order) {
                         break;
                     }
@@ -342,7 +412,7 @@ impl Expressions {
         let mut context = None;
         self.buckets_of(query.path)
             .flat_map(|bucket| bucket.lists(&host))
-            .flatten()
+            .flat_map(|members| members.candidates(query))
             .filter_map(|member| self.evaluate(member, query, &host, &mut context))
             .map(|found| found.route_index)
             .collect()

@@ -10,6 +10,7 @@ use troop_model::captures::Captures;
 
 use crate::router::entry::{IndexedRoute, Paths, RoutePriority};
 use crate::router::pattern::HostPattern;
+use crate::router::shortlist::Shortlist;
 use crate::router::{RouteMatch, RouterInput};
 
 /// The index of entries. Cheap to clone.
@@ -62,6 +63,7 @@ struct BranchRoutes {
     prefix: Box<str>,
     /// Sorted by priority; never empty.
     entries: Box<[Arc<IndexedRoute>]>,
+    shortlist: Shortlist,
 }
 
 /// The best match so far.
@@ -223,6 +225,7 @@ impl Branch {
             start,
             more: Arc::new(BranchRoutes {
                 prefix: prefix.into(),
+                shortlist: Shortlist::of(&entries, |entry| entry.requirement()),
                 entries,
             }),
         }
@@ -283,7 +286,8 @@ impl PathIndex {
                 });
                 continue;
             }
-            for (at, entry) in branch.more.entries.iter().enumerate() {
+            for at in branch.more.shortlist.candidates(query) {
+                let entry = &branch.more.entries[at];
                 if best
                     .as_ref()
                     .is_some_and(|best| best.precedes(entry.priority, || entry))

@@ -336,7 +336,9 @@ fn bypassed<'a>(
     if !affected.iter().any(|route| old.guards(route).has_any()) {
         return Vec::new();
     }
-    let routers = [before, after].map(|catalog| CatalogRouter::of(catalog, flavor));
+    let routers = [before, after].map(|own| CatalogRouter::of(own.rows("routes"), own, flavor));
+    let of_changes = [(before, after), (after, before)]
+        .map(|(own, other)| CatalogRouter::of(changed_routes(own, other), own, flavor));
     let mut moved = BTreeMap::new();
     let samples = |route: &Arc<Row>| {
         route
@@ -347,7 +349,13 @@ fn bypassed<'a>(
     let mut compare = |mut request: RouterInput<'_>| {
         for method in COMMON_METHODS {
             request.method = method;
-            if let [Some(from), Some(to)] = routers.each_ref().map(|router| router.find(&request))
+
+            // Only a request that a changed route matches, before or after, can move.
+            if of_changes
+                .iter()
+                .any(|it| it.router.find(&request).is_some())
+                && let [Some(from), Some(to)] =
+                    routers.each_ref().map(|router| router.find(&request))
                 && from.id != to.id
             {
                 moved.insert((from.id, to.id), [from, to]);
@@ -425,12 +433,12 @@ struct CatalogRouter<'a> {
 }
 
 impl<'a> CatalogRouter<'a> {
-    fn of(catalog: &'a Catalog, flavor: RouterFlavor) -> Self {
-        let routes = Vec::from_iter(
-            catalog
-                .rows("routes")
-                .filter(|route| is_enabled(route, catalog)),
-        );
+    fn of(
+        routes: impl Iterator<Item = &'a Arc<Row>>,
+        catalog: &Catalog,
+        flavor: RouterFlavor,
+    ) -> Self {
+        let routes = Vec::from_iter(routes.filter(|route| is_enabled(route, catalog)));
         let mut builder = RouterBuilder::new(flavor);
         for (index, route) in routes.iter().enumerate() {
             builder.set(index, route.typed().as_deref());

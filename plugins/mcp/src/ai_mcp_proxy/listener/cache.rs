@@ -2,9 +2,10 @@
 
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::num::NonZeroUsize;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use ahash::AHashMap;
 use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OnceCell};
@@ -68,17 +69,40 @@ pub struct CachedList {
     pub changes: u64,
 }
 
-impl CachedList {
-    fn bytes(&self) -> usize {
-        self.list.as_ref().map_or(0, |list| list.bytes)
+/// The memory of the cached lists. One that several sessions share counts once.
+#[derive(Default)]
+struct ListMemory {
+    bytes: usize,
+    /// How often each list is in the cache, by its address.
+    uses: AHashMap<usize, usize>,
+}
+
+impl ListMemory {
+    fn add(&mut self, cached: &CachedList) {
+        let Ok(list) = &cached.list else { return };
+        let uses = self.uses.entry(Arc::as_ptr(list).addr()).or_default();
+        *uses += 1;
+        if *uses == 1 {
+            self.bytes += list.bytes;
+        }
+    }
+
+    fn remove(&mut self, cached: &CachedList) {
+        let Ok(list) = &cached.list else { return };
+        let address = Arc::as_ptr(list).addr();
+        match self.uses.remove(&address) {
+            Some(uses @ 2..) => drop(self.uses.insert(address, uses - 1)),
+            _ => self.bytes -= list.bytes,
+        }
     }
 }
 
 pub struct ListenerCache {
     hasher: RandomState,
     links: Mutex<Recent<LinkKey, PendingLink>>,
-    /// With their total size.
-    lists: Mutex<(Recent<ListKey, CachedList>, usize)>,
+    lists: Mutex<(Recent<ListKey, CachedList>, ListMemory)>,
+    /// Lists by a hash of their source's revision and their entries.
+    distinct_lists: Mutex<Recent<u64, Weak<ServerList>>>,
     /// Numbers of the sessions that were ended here. Other nodes learn it from the servers.
     pub ended: Mutex<Recent<u64, ()>>,
     /// The clients that were told that this node can't give them a new session, by the key of the
@@ -105,7 +129,8 @@ impl ListenerCache {
         services.shared.get(|| Self {
             hasher: RandomState::new(),
             links: Mutex::new(recent()),
-            lists: Mutex::new((recent(), 0)),
+            lists: Mutex::new((recent(), ListMemory::default())),
+            distinct_lists: Mutex::new(recent()),
             ended: Mutex::new(recent()),
             told: Mutex::new(recent()),
             replacements: Mutex::new(recent()),
@@ -175,16 +200,31 @@ impl ListenerCache {
         own.into_iter().chain(public).max_by_key(|list| list.asked)
     }
 
+    /// Most servers list the same for all sessions, which then share one copy.
+    pub fn share_list(&self, revision: u64, list: ServerList) -> Arc<ServerList> {
+        let mut hasher = self.hasher.build_hasher();
+        revision.hash(&mut hasher);
+        (list.entries.values()).for_each(|(entry, _)| entry.text.hash(&mut hasher));
+        let key = hasher.finish();
+
+        let known = self.distinct_lists.lock().get(&key).and_then(Weak::upgrade);
+        known.filter(|it| it.equals(&list)).unwrap_or_else(|| {
+            let list = Arc::new(list);
+            self.distinct_lists.lock().put(key, Arc::downgrade(&list));
+            list
+        })
+    }
+
     pub fn put_list(&self, key: ListKey, list: CachedList) {
         let mut guard = self.lists.lock();
-        let (lists, bytes) = &mut *guard;
-        *bytes += list.bytes();
+        let (lists, memory) = &mut *guard;
+        memory.add(&list);
         let mut removed = Vec::from_iter(lists.push(key, list));
-        *bytes -= removed.first().map_or(0, |(_, old)| old.bytes());
-        while *bytes > MAX_LIST_BYTES
+        removed.iter().for_each(|(_, old)| memory.remove(old));
+        while memory.bytes > MAX_LIST_BYTES
             && let Some(oldest) = lists.pop_lru()
         {
-            *bytes -= oldest.1.bytes();
+            memory.remove(&oldest.1);
             removed.push(oldest);
         }
         // freed without the lock

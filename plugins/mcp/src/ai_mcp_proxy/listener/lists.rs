@@ -268,7 +268,7 @@ impl Visit<'_> {
         let list = match in_time(source, self.fetch(source, kind)).await {
             Ok(list) => {
                 owner = owner.filter(|_| !list.is_public);
-                Ok(Arc::new(list))
+                Ok(self.cache.share_list(source.revision, list))
             }
             Err(mut failure) => {
                 let is_denied = matches!(failure.kind, ServerFault::Status(401 | 403))

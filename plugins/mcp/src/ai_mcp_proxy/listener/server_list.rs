@@ -17,3 +17,16 @@ pub struct ServerList {
     /// Approximate memory.
     pub bytes: usize,
 }
+
+impl ServerList {
+    /// Whether one can stand for the other.
+    pub fn equals(&self, other: &Self) -> bool {
+        let mut pairs = self.entries.values().zip(other.entries.values());
+        (self.is_public, self.ttl, self.entries.len())
+            == (other.is_public, other.ttl, other.entries.len())
+            && pairs.all(|((entry, seen), (other_entry, other_seen))| {
+                entry.text == other_entry.text
+                    && seen.as_ref().map(Arc::as_ptr) == other_seen.as_ref().map(Arc::as_ptr)
+            })
+    }
+}
