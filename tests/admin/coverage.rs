@@ -33,6 +33,7 @@ const TESTS: &[&str] = &[
     include_str!("teams.rs"),
     include_str!("transport.rs"),
     include_str!("../plugins/acme.rs"),
+    include_str!("../plugins/plans.rs"),
 ];
 
 fn listed(node: &InMemoryNode) -> Vec<String> {

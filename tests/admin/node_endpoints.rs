@@ -411,7 +411,7 @@ fn a_healthy_node_has_no_alerts() {
 
 #[test]
 fn the_usage_of_models_starts_empty_and_rejects_unknown_filters() {
-    let node = InMemoryNode::start();
+    let node = support::Node::start(&[]);
     let usage = node.admin.get("/model-usage").expect(200);
     assert_eq!(usage["total"]["calls"], 0);
     assert_eq!(usage["models"], json!([]));

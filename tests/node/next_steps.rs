@@ -167,7 +167,7 @@ fn unknown_values_of_filters_list_the_valid_ones() {
     let node = Node::start(&[]);
     assert_eq!(
         node.admin.get("/events?type=nope").expect(400)["message"],
-        "type: expected one of change, health, node, alert, missed"
+        "type: expected one of change, health, node, alert, quota, missed"
     );
     let error = node.admin.get("/changes?source=console,nope").expect(400);
     assert!(error.to_string().contains("admin_api"), "{error}");

@@ -1,5 +1,7 @@
 //! Plans, bills and suspensions on one node.
 
+use std::net::TcpListener;
+
 use serde_json::{Value, json};
 use support::{Folder, JSON, Node, Request, Response, Upstream, wait_for};
 
@@ -255,6 +257,52 @@ fn a_listener_charges_each_call_once_wherever_the_plan_is() {
 }
 
 #[test]
+fn a_rest_tool_whose_service_fails_is_not_paid_for() {
+    let shop = Shop::open();
+    let admin = &shop.node.admin;
+    let tool =
+        |status: &str| json!({"name": status, "description": "A", "path": format!("/{status}")});
+    let config = json!({"mode": "conversion-listener", "tools": [tool("200"), tool("500")]});
+    admin.add(
+        "/routes/v1/plugins",
+        json!({"name": "ai-mcp-proxy", "config": config}),
+    );
+
+    for (name, is_error) in [("500", true), ("200", false)] {
+        let params = json!({"name": name});
+        let body = json!({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params});
+        let response = (shop.node.proxy).send("POST", "/v1?apikey=anna", JSON, body.to_string());
+        assert_eq!(response.expect(200)["result"]["isError"], is_error);
+    }
+    shop.expect_report("by=tool,outcome", &[0, 1], &["200 served", "500 failed"]);
+    shop.expect_used(1);
+}
+
+#[test]
+fn a_request_that_times_out_at_the_service_counts_in_an_ordinary_quota() {
+    let (shop, silent) = (
+        Shop::open(),
+        TcpListener::bind("127.0.0.1:0").expect("a port"),
+    );
+    let (admin, port) = (
+        &shop.node.admin,
+        silent.local_addr().expect("an address").port(),
+    );
+    admin
+        .patch(
+            "/services/v1",
+            json!({"port": port, "read_timeout": 50, "retries": 0}),
+        )
+        .expect(200);
+    assert_eq!(
+        admin.delete("/consumer_groups/pro/consumers/anna").status,
+        204
+    );
+    shop.node.add_plugin("rate-limiting", json!({"year": 1}));
+    assert_eq!([(); 2].map(|()| shop.get("/v1").status), [504, 429]);
+}
+
+#[test]
 fn customers_only_pay_for_what_was_served() {
     let shop = Shop::open();
     let retired = json!({"name": "request-termination", "config": {"status_code": 410}});
@@ -270,6 +318,8 @@ fn customers_only_pay_for_what_was_served() {
     let suspension = admin.put("/consumers/anna/suspension", json!({"message": message}));
     assert_eq!(suspension.status, 204);
     assert_eq!(shop.get("/v2").expect(403)["message"], message);
+    let retagged = admin.patch("/consumers/anna", json!({"tags": ["vip"]}));
+    assert_eq!(retagged.status, 409);
     let access = admin.get("/consumers/anna/access").expect(200);
     assert_eq!(access["data"][0]["reason"], "suspended");
     assert_eq!(admin.delete("/consumers/anna/suspension").status, 204);
@@ -406,6 +456,15 @@ fn a_redirect_to_the_address_of_the_service_becomes_a_path_of_the_route() {
     assert_eq!(location(&[]), "/api/items/?page=2");
     let elsewhere = location(&[("Origin-To-Name", "https://login.test")]);
     assert_eq!(elsewhere, "https://login.test/app/items/?page=2");
+    let exact = json!({"paths": ["~/exact$"]});
+    node.admin.add("/services/app/routes", exact);
+    let without_route = node.proxy.get("/exact");
+    assert!(
+        without_route
+            .header("Location")
+            .is_some_and(|it| it.starts_with("http://"))
+    );
+
     let tags = json!({"tags": ["troop:keep_redirects"]});
     node.admin.patch("/routes/api", tags).expect(200);
     assert!(location(&[]).starts_with("http://127.0.0.1:"));

@@ -23,6 +23,8 @@ pub struct McpCall {
     pub id: Option<String>,
     pub version: Option<&'static str>,
     pub failure: Option<McpFailure>,
+    /// Whether the route of a REST tool has responded with 500 or more.
+    pub has_route_failed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +45,11 @@ impl fmt::Display for McpFailure {
 }
 
 impl McpCall {
+    /// Whether the call has got no answer from its tool. An error of the tool itself is an answer.
+    pub fn is_unanswered(&self) -> bool {
+        self.has_route_failed || matches!(self.failure, Some(McpFailure::Code(_)))
+    }
+
     pub fn tool_label(&self) -> Option<&str> {
         let tool = self.tool.as_deref()?;
         Some(if self.is_known_tool { tool } else { OTHER })

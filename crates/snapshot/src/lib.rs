@@ -178,6 +178,33 @@ impl Snapshot {
             .or_else(|| self.route_for_preflight(x))
     }
 
+    /// Whether the client of a request would reach the same service at another path.
+    pub fn has_same_service_at(&self, x: &Exchange, path: &str) -> bool {
+        let service_at = |method, path| {
+            let query = RouterInput {
+                method,
+                path,
+                ..RouterInput::of(x)
+            };
+            let found = self.router_of(x.client.local_port, &query)?.find(&query)?;
+            Some(
+                self.routes
+                    .get(found.route_index)?
+                    .route
+                    .service
+                    .as_ref()?
+                    .id,
+            )
+        };
+
+        let sent = RouterInput::of(x);
+        let own = service_at(sent.method, sent.path);
+        own.is_some()
+            && [sent.method, "GET"]
+                .map(|it| service_at(it, path))
+                .contains(&own)
+    }
+
     /// A browser's preflight request has the method `OPTIONS`, which few routes list. It gets the
     /// route of the request that it announces, if a plugin there responds to preflights.
     #[cold]

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use schema::{Record, Violations};
 use serde::Deserialize;
 use troop_kit::limits::plans::IsUsagePage;
-use troop_kit::mcp_call::{McpCall, McpFailure};
+use troop_kit::mcp_call::McpCall;
 use troop_kit::usage::item_of;
 use troop_plugin::inner::IsInner;
 use troop_plugin::listing::Listing;
@@ -104,8 +104,7 @@ fn outcome(x: &Exchange, call: Option<&McpCall>) -> UsageOutcome {
         };
     }
 
-    let has_rpc_error = matches!(call.and_then(|it| it.failure), Some(McpFailure::Code(_)));
-    if has_rpc_error || has_failed(status, x.upstream.has_aborted) {
+    if call.is_some_and(McpCall::is_unanswered) || has_failed(status, x.upstream.has_aborted) {
         UsageOutcome::Failed
     } else {
         UsageOutcome::Served

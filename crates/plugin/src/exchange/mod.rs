@@ -385,6 +385,11 @@ impl Exchange {
         (self.error.as_ref()).map_or(self.response.status, |error| error.status)
     }
 
+    /// Whether the gateway has responded with an error without passing the request on.
+    pub fn is_rejected(&self) -> bool {
+        self.error.is_some() && self.timing.upstream_started.is_none()
+    }
+
     /// The kind of failure behind [`Exchange::error`], if a server couldn't be used.
     pub fn failure(&self) -> Option<FailureKind> {
         self.error.as_ref()?;

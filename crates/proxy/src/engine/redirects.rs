@@ -1,9 +1,12 @@
 //! Keeps a service's own address out of the `Location` of its responses, as nginx's
 //! `proxy_redirect` does.
 
+use troop_http::message::path_of;
+use troop_http::path::normalize;
+use troop_http::percent::encode_controls;
 use troop_model::reserved_tags::KEEP_REDIRECTS;
 use troop_plugin::Exchange;
-use troop_snapshot::{SelectedAddress, ServiceEntry};
+use troop_snapshot::{SelectedAddress, ServiceEntry, Snapshot};
 use url::{Position, Url};
 
 /// Call it when the headers of a response have arrived.
@@ -27,10 +30,19 @@ fn public_location(
     service: &ServiceEntry,
     selected: &SelectedAddress,
 ) -> Option<String> {
-    let url = Url::parse(x.response.headers.get_str("location")?).ok()?;
+    let (location, scheme) = (x.response.headers.get_str("location")?, &x.upstream.scheme);
+    let url = if location.starts_with("//") {
+        Url::parse(&format!("{scheme}:{location}")).ok()?
+    } else {
+        Url::parse(location).ok()?
+    };
+
+    // An application may take the scheme from `X-Forwarded-Proto`, and keep its own port.
     let names = |authority: &str| {
-        let own = Url::parse(&format!("{}://{authority}", x.upstream.scheme));
-        own.is_ok_and(|own| own.origin() == url.origin())
+        Url::parse(&format!("{scheme}://{authority}")).is_ok_and(|own| {
+            own.origin() == url.origin()
+                || own.port().is_some() && (own.host(), own.port()) == (url.host(), url.port())
+        })
     };
 
     // With `preserve_host`, the service names the gateway.
@@ -41,29 +53,38 @@ fn public_location(
         return None;
     }
 
-    let service_path = x.service.as_ref()?.path.as_deref().unwrap_or_default();
-    let prefix = x.upstream.prefix.as_deref().unwrap_or_default();
-    let path = public_path(url.path(), service_path, prefix)?;
-    Some(format!("{path}{}", &url[Position::AfterPath..]))
+    let (asked, sent) = (encode_controls(&x.path), path_of(&x.upstream.target));
+    let snapshot = x.configuration.as_any().downcast_ref::<Snapshot>()?;
+    let path = public_path(url.path(), &asked, sent)?;
+    (snapshot.has_same_service_at(x, &normalize(&path)))
+        .then(|| format!("{path}{}", &url[Position::AfterPath..]))
 }
 
-/// Undoes what routing does to a path. Returns `None` if the service isn't offered there.
-fn public_path(path: &str, service_path: &str, prefix: &str) -> Option<String> {
-    let below = |start: &str| {
-        let rest = path.strip_prefix(start.trim_end_matches('/'))?;
+/// Undoes for `path` what has turned the path that the client `asked` for into the one that was
+/// `sent`. Returns `None` if the service isn't offered there.
+fn public_path(path: &str, asked: &str, sent: &str) -> Option<String> {
+    fn below<'a>(path: &'a str, start: &str) -> Option<&'a str> {
+        let rest = path.strip_prefix(start)?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
-    };
+    }
 
-    // An application that knows its prefix has already added it.
-    let prefix = prefix.trim_end_matches('/');
-    let of_application = below(prefix).filter(|_| !prefix.is_empty());
-    let rest = match service_path.trim_end_matches('/') {
-        "" => of_application.unwrap_or(path),
-        own => below(own).or(of_application)?,
+    // What is left without their common end has replaced each other.
+    let (mut outer, mut inner) = (asked.trim_end_matches('/'), sent.trim_end_matches('/'));
+    while let (Some(a), Some(b)) = (outer.rsplit_once('/'), inner.rsplit_once('/'))
+        && a.1 == b.1
+    {
+        (outer, inner) = (a.0, b.0);
+    }
+
+    // An application that knows its prefix has already added it, unless its own paths start so.
+    let with_prefix = below(path, outer).filter(|_| below(sent, outer).is_none());
+    let rest = match inner {
+        "" => with_prefix.unwrap_or(path),
+        _ => below(path, inner).or(with_prefix)?,
     };
 
     // Clients would take the start of a path with two slashes for a host.
-    let joined = format!("{prefix}{rest}");
+    let joined = format!("{outer}{rest}");
     Some(format!("/{}", joined.trim_start_matches(['/', '\\'])))
 }
 
@@ -73,17 +94,21 @@ mod tests {
 
     #[test]
     fn a_path_of_the_service_gets_the_prefix_of_the_route() {
-        for (path, service_path, prefix, expected) in [
-            ("/items/", "", "/api", Some("/api/items/")),
-            ("/api/items/", "/", "/api/", Some("/api/items/")),
-            ("/apiary", "", "/api", Some("/api/apiary")),
-            ("/v1/items", "/v1", "/api", Some("/api/items")),
-            ("/v1", "/v1/", "", Some("/")),
-            ("/login", "/v1", "/api", None),
-            ("//evil.test/", "", "", Some("/evil.test/")),
+        for (path, asked, sent, expected) in [
+            ("/items/", "/api/items", "/items", Some("/api/items/")),
+            ("/api/items/", "/api/items", "/items", Some("/api/items/")),
+            ("/api/a/", "/api/api/a", "/api/a", Some("/api/api/a/")),
+            ("/apiary", "/api", "/", Some("/api/apiary")),
+            ("/v1/items", "/api/a/b", "/v1/a/b", Some("/api/items")),
+            ("/v1", "/a", "/v1/a", Some("/")),
+            ("/login", "/api/a", "/v1/a", None),
+            ("//evil.test/", "/", "/", Some("/evil.test/")),
         ] {
-            let found = public_path(path, service_path, prefix);
-            assert_eq!(found.as_deref(), expected, "{path}");
+            assert_eq!(
+                public_path(path, asked, sent).as_deref(),
+                expected,
+                "{path}"
+            );
         }
     }
 }

@@ -117,8 +117,9 @@ impl CallState {
         self.call.failure = outcome
             .failure
             .or((status >= 400).then_some(McpFailure::Code(status.into())));
-        if let (Some(McpFailure::Code(_)), Some(quota)) = (self.call.failure, DeferredQuota::of(x))
+        if self.call.is_unanswered()
             && !(400..500).contains(&status)
+            && let Some(quota) = DeferredQuota::of(x)
         {
             quota.refund(x);
         }

@@ -92,6 +92,10 @@ pub fn quotas<'a>(
             let applies = applying(limits, method, tool.unwrap_or_default(), Some(&caller))
                 .any(|other| std::ptr::eq(other, limit));
             if applies && limit.config.identifier == Some(LimitIdentifier::Consumer) {
+                if let Some(former) = &limit.former {
+                    former.move_to(&limit.budget, &client, now).await;
+                }
+
                 let unit = tool.unwrap_or(method);
                 quotas.extend(limit.budget.quotas(&client, consumer, unit, now).await);
             }

@@ -46,7 +46,7 @@
 //! Successful responses have the same headers. `X-RateLimit-*` covers each window, `RateLimit-*`
 //! only the one with the fewest requests left.
 //!
-//! A request of a known consumer that the gateway responds to with an error of its own doesn't use
+//! A request of a known consumer that the gateway rejects without passing it on doesn't use
 //! up `day`, `month` or `year`. The same goes for the statuses in `uncounted_statuses`. Shorter
 //! windows count these requests, as they protect the service.
 //!
@@ -439,7 +439,7 @@ impl LimitRules {
     /// Whether the response is one that doesn't use up a quota.
     fn is_uncounted(&self, x: &Exchange) -> bool {
         let mut patterns = self.config.uncounted_statuses.iter().flatten();
-        x.error.is_some() && self.counts_customer(x)
+        x.is_rejected() && self.counts_customer(x)
             || patterns.any(|pattern| plan::matches_status(pattern, x.original_status()))
     }
 

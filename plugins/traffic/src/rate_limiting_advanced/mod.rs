@@ -239,7 +239,7 @@ impl Plugin for RateLimitingAdvanced {
             kinds,
             [IdentifierKind::Consumer | IdentifierKind::Credential]
         );
-        if x.error.is_some() && is_per_customer && x.authenticated.credential.is_some() {
+        if x.is_rejected() && is_per_customer && x.authenticated.credential.is_some() {
             (self.limits).refund(&self.client(x), x.timing.started_at.into());
         }
     }

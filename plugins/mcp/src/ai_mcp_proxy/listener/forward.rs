@@ -226,7 +226,8 @@ impl Visit<'_> {
             self.charge(source, all_rules, message).await?;
             admission.count(all_rules, message).await?;
 
-            let result = Box::pin(tool.call(self.x, request, source)).await?;
+            let (status, result) = Box::pin(tool.call(self.x, request, source)).await?;
+            state.call.has_route_failed = status >= 500;
             state.outcome.failure = (result["isError"] == true).then_some(McpFailure::Tool);
             return Ok(ListenerAnswer::Result(result));
         }

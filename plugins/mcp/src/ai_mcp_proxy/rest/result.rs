@@ -25,7 +25,7 @@ impl RestTool {
         parent: &Exchange,
         request: Box<Exchange>,
         source: &Source,
-    ) -> RpcResult<Value> {
+    ) -> RpcResult<(u16, Value)> {
         let response = in_time(source, fetch(parent, request, source)).await;
         let (status, headers, body) = response.map_err(|failure| failure.report(source))?;
         match status {
@@ -34,42 +34,45 @@ impl RestTool {
                 .note_failure(&format!("The route responded with {status}")),
             _ => source.watch.note_response(false),
         }
+        Ok((status, self.result(status, &headers, &body)))
+    }
 
+    fn result(&self, status: u16, headers: &Headers, body: &[u8]) -> Value {
         let content_type = headers.get_str("content-type").unwrap_or_default();
         let media_type = media_type(content_type);
-        let decoded = as_text(content_type, &body);
+        let decoded = as_text(content_type, body);
         let is_text = decoded.is_some();
         let text =
             decoded.unwrap_or_else(|| format!("({} bytes of {media_type})", body.len()).into());
 
         if status >= 400 {
-            return Ok(tool_result(&format!("HTTP {status}: {text}"), true));
+            return tool_result(&format!("HTTP {status}: {text}"), true);
         }
         // only 303 says that the operation was carried out
         if status >= 300 && status != 303 {
             let location = headers.get_str("location").unwrap_or("none");
-            return Ok(tool_result(
+            return tool_result(
                 &format!("HTTP {status} (Location: {location}): {text}"),
                 true,
-            ));
+            );
         }
 
         let Some(schema) = &self.output else {
-            return Ok(match media_type.split_once('/') {
+            return match media_type.split_once('/') {
                 _ if body.is_empty() => tool_result(&format!("HTTP {status}"), false),
                 Some((kind @ ("image" | "audio"), _)) => {
-                    let data = BASE64_STANDARD.encode(&body);
+                    let data = BASE64_STANDARD.encode(body);
                     json!({"content": [{"type": kind, "mimeType": media_type, "data": data}]})
                 }
                 _ if is_text => tool_result(&text, false),
-                _ => blob_result(&media_type, &body),
-            });
+                _ => blob_result(&media_type, body),
+            };
         };
 
-        let parsed = match json::parse(&body) {
+        let parsed = match json::parse(body) {
             Err(TreeError::Memory(problem)) => {
                 let text = format!("HTTP {status}, with a body that can't be checked ({problem})");
-                return Ok(tool_result(&text, true));
+                return tool_result(&text, true);
             }
             parsed => parsed.unwrap_or_default(),
         };
@@ -81,11 +84,11 @@ impl RestTool {
         // clients reject a result that doesn't match, and the model would learn nothing
         if let Err(problem) = validate(schema, &structured, &mut budget) {
             let text = format!("HTTP {status}, with an unexpected body ({problem}): {text}");
-            return Ok(tool_result(&text, true));
+            return tool_result(&text, true);
         }
         let mut result = tool_result(&text, false);
         result["structuredContent"] = structured;
-        Ok(result)
+        result
     }
 }
 
