@@ -128,6 +128,14 @@ fn special_service(kind: SpecialService, upstream: SocketAddr, live: SocketAddr)
                 "default_acl": [{"scope": "tools", "allow": [username(0)]}]});
             json!([mcp_route(mcp::PATH, config)])
         }
+        SpecialService::RuledMcp => {
+            let query = json!({"type": "string", "maxLength": 2000});
+            let rule = json!({"action": "allow",
+                "arguments": {"required": ["query"], "properties": {"query": query}}});
+            let tools = json!([{"name": mcp::TOOL, "rules": [rule]}]);
+            let config = json!({"mode": passing["mode"], "tools": tools});
+            json!([mcp_route(mcp::PATH, config)])
+        }
         SpecialService::McpListener => {
             let server = json!({"mode": "upstream-server", "tools_cache_ttl_seconds": 60});
             let listener = json!({"mode": "listener", "server": {"tag": "all"}});
@@ -171,6 +179,8 @@ fn config(plugin: &str, setup: &GatewaySetup, sinks: &Sinks) -> Value {
             "audience_claim": ["sub"],
             "audience_required": ["loadtest"],
         }),
+        "upstream-oauth" => json!({"oauth": {"client_id": ISSUER, "client_secret": SECRET,
+            "token_endpoint": format!("http://{}/token", sinks.http)}}),
         "canary" => json!({"percentage": 50, "upstream_host": sinks.http.ip().to_string(),
             "upstream_port": sinks.http.port()}),
         "correlation-id" => json!({"header_name": "x-correlation-id"}),

@@ -164,6 +164,9 @@ fn config(plugin: &str) -> Value {
             json!({"resource": "https://a.test/", "authorization_servers": ["https://id.test"]})
         }
         "forward-auth" => json!({"url": "http://127.0.0.1:1/auth"}),
+        "upstream-jwt" => json!({"key_set": "gateway", "kid": "first"}),
+        "upstream-oauth" => json!({"oauth": {"token_endpoint": "http://127.0.0.1:1/token",
+            "client_id": "troop", "client_secret": "s"}}),
         "opa" => json!({"opa_path": "/v1/data/a"}),
         "openid-connect" => json!({"issuer": "https://id.test"}),
         "opentelemetry" => json!({"traces_endpoint": "http://traces.test/"}),

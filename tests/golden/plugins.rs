@@ -64,6 +64,7 @@ const OTHER_PRIORITIES: &[(&str, i32)] = &[
     ("proxy-cache-advanced", 99),
     ("rate-limiting-advanced", 909),
     ("response-transformer-advanced", 799),
+    ("upstream-oauth", 759),
 ];
 
 /// Defaults of Enterprise plugins that differ from Kong's. Most belong to fields that Kong 3.12

@@ -53,6 +53,25 @@ fn upstreams_get_what_a_callout_has_returned() {
 }
 
 #[test]
+fn custom_fields_are_a_form_if_the_content_type_says_so() {
+    let (server, upstream) = (Upstream::start("{}"), Upstream::start("hello"));
+    let node = Node::with_route_to(&upstream, &[]);
+    let form_type = "application/x-www-form-urlencoded; charset=utf-8";
+    let headers = json!({"custom": {"Content-Type": form_type}});
+    let body = json!({"forward": false, "custom": {"grant_type": "a", "secret": "b&c=d"}});
+    let request = json!({"url": server.url(), "method": "POST", "headers": headers, "body": body});
+    let config = json!({"callouts": [{"name": "c", "request": request}],
+        "upstream": {"headers": headers, "body": body}});
+    node.add_plugin("request-callout", config);
+
+    assert_eq!(node.proxy.send("POST", "/", &[], "").text(), "hello");
+    for sent in [&server.requests()[0], &upstream.requests()[0]] {
+        assert_eq!(sent.header_values("Content-Type"), [form_type]);
+        assert_eq!(sent.text(), "grant_type=a&secret=b%26c%3Dd");
+    }
+}
+
+#[test]
 #[ignore = "needs redis"]
 fn cached_responses_belong_to_one_client() {
     let server = RedisServer::start();

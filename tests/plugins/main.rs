@@ -59,6 +59,7 @@ mod tracing;
 mod traffic;
 mod transformation;
 mod uploads;
+mod upstream_oauth;
 mod validation_limits;
 mod vault_references;
 mod webhooks;

@@ -32,6 +32,7 @@ fn acting_plugins(server: &Upstream, service: &Value) -> Vec<(&'static str, Valu
     let proxy = json!({"http_proxy_host": "127.0.0.1", "http_proxy_port": port});
     let mirror = json!({"mirrors": [{"service": service["id"]}]});
     let code = json!({"access": ["kong.response.exit(200)"]});
+    let grant = json!({"client": {"auth_method": "none"}, "oauth": {"token_endpoint": url}});
 
     vec![
         ("ai-mcp-proxy", json!({"mode": "passthrough-listener"})),
@@ -55,6 +56,8 @@ fn acting_plugins(server: &Upstream, service: &Value) -> Vec<(&'static str, Valu
         ("request-callout", callout),
         ("request-mirror", mirror),
         ("route-filters", filters),
+        ("upstream-jwt", json!({"mode": "jwks", "key_set": "keys"})),
+        ("upstream-oauth", grant),
     ]
 }
 

@@ -199,6 +199,41 @@ pub fn validate_request(
     }
 }
 
+/// Whether a value that a client sends to a service matches, for schemas that select values instead
+/// of requiring them. Fails if that depends on whether the service ignores the case of names.
+pub fn matches_request(
+    schema: &JsonSchema,
+    value: &Value,
+    budget: &mut ValidationBudget,
+) -> Result<bool, JsonSchemaError> {
+    let is_match = matches(schema, value, budget)?;
+    if let Some(respelled) = schema.names.respelled(value)?
+        && matches(schema, &respelled, budget)? != is_match
+    {
+        let problem = "the name of a property is in the wrong case".to_owned();
+        return Err(JsonSchemaError::Invalid(problem));
+    }
+    Ok(is_match)
+}
+
+fn matches(
+    schema: &JsonSchema,
+    value: &Value,
+    budget: &mut ValidationBudget,
+) -> Result<bool, JsonSchemaError> {
+    if !schema.has_pattern_properties {
+        let validator = schema.validator.as_ref().expect("it isn't being dropped");
+        return budget.run(|| validator.is_valid(value));
+    }
+
+    // Only the reason tells a mismatch from a pattern that has reached its limit.
+    match validate(schema, value, budget) {
+        Ok(()) => Ok(true),
+        Err(JsonSchemaError::Invalid(_)) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Whether an object at any level has such a name.
 fn has_name(value: &Value, matches: fn(&str) -> bool) -> bool {
     match value {

@@ -27,6 +27,7 @@ pub struct PluginProperties {
     seals_with_id: bool,
     serves_mcp: bool,
     serves_metrics: bool,
+    loosens_rules: Option<fn(&Value, &Value) -> bool>,
     why_not_read_only: Option<fn(&Value) -> Option<&'static str>>,
 }
 
@@ -60,6 +61,7 @@ impl PluginProperties {
             seals_with_id: false,
             serves_mcp: false,
             serves_metrics: false,
+            loosens_rules: None,
             why_not_read_only: None,
         }
     }
@@ -185,6 +187,15 @@ impl PluginProperties {
         self
     }
 
+    /// For bundled plugins in which only some configurations restrict clients. `loosens` says
+    /// whether a change from one valid configuration to another may allow more, for dry runs. The
+    /// second is null if the plugin no longer applies.
+    #[doc(hidden)]
+    pub const fn with_rules(mut self, loosens: fn(&Value, &Value) -> bool) -> Self {
+        self.loosens_rules = Some(loosens);
+        self
+    }
+
     /// The plugin changes entities when clients call it, which a read-only follower can't do.
     /// `reason` returns a message that names the plugin if a valid configuration depends on that.
     /// A control plane rejects such a configuration. The plugin must still be safe if it gets one,
@@ -285,6 +296,12 @@ impl PluginProperties {
     /// See [`Self::serving_metrics`].
     pub fn serves_metrics(&self) -> bool {
         self.serves_metrics
+    }
+
+    /// See [`Self::with_rules`].
+    #[doc(hidden)]
+    pub fn loosens_rules(&self, old: &Value, new: &Value) -> bool {
+        self.loosens_rules.is_some_and(|loosens| loosens(old, new))
     }
 
     /// Why a valid configuration doesn't work on a read-only follower, if that is so: see

@@ -158,7 +158,7 @@ pub const MISSING_ENTERPRISE: &[&str] = &[
     "application-registration", "confluent", "confluent-consume", "datadog-tracing", "datakit",
     "jwe-decrypt", "jwt-signer", "kafka-consume", "kafka-log", "kafka-upstream",
     "konnect-application-auth", "saml", "solace-consume", "solace-log", "solace-upstream",
-    "statsd-advanced", "upstream-oauth", "vault-auth", "websocket-size-limit",
+    "statsd-advanced", "vault-auth", "websocket-size-limit",
     "websocket-validator",
 ];
 
@@ -175,11 +175,11 @@ pub const SIMILAR: &[(&str, &str)] = &[
     ("ai-semantic-prompt-guard", "ai-prompt-guard"), ("api-breaker", "circuit-breaker"),
     ("app-dynamics", "opentelemetry"), ("datadog-tracing", "opentelemetry"),
     ("datakit", "request-callout"), ("ip-whitelist", "ip-restriction"),
-    ("jwt-keycloak", "openid-connect"), ("jwt-signer", "jwt"), ("kafka-log", "http-log"),
+    ("jwt-keycloak", "openid-connect"), ("jwt-signer", "upstream-jwt"), ("kafka-log", "http-log"),
     ("kong-oidc", "openid-connect"), ("konnect-application-auth", "key-auth"),
     ("oidc", "openid-connect"), ("saml", "openid-connect"), ("solace-log", "http-log"),
     ("statsd-advanced", "statsd"), ("traffic-split", "canary"),
-    ("upstream-oauth", "request-callout"), ("vault-auth", "key-auth"),
+    ("vault-auth", "key-auth"),
 ];
 
 /// A plugin that can do a similar job to one that is not in this release.

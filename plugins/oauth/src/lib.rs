@@ -6,6 +6,8 @@ mod oauth2;
 mod oauth2_introspection;
 mod openid_connect;
 mod session;
+mod upstream_jwt;
+mod upstream_oauth;
 
 pub use openid_connect::admin_sign_in::IDENTITY_PROVIDER;
 use troop_plugin::Descriptor;
@@ -17,4 +19,6 @@ pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<oauth2_introspection::OAuth2Introspection>(),
     Descriptor::of::<openid_connect::OpenIdConnect>(),
     Descriptor::of::<session::Session>(),
+    Descriptor::of::<upstream_jwt::UpstreamJwt>(),
+    Descriptor::of::<upstream_oauth::UpstreamOAuth>(),
 ];

@@ -75,6 +75,11 @@ pub fn callers(place: Place) -> Vec<Caller> {
                     "by_lua": "assert(kong.ctx.shared.callouts.a.response.body.result)"}}]}),
         ),
         Caller::Guard(
+            "upstream-oauth",
+            json!({"oauth": {"token_endpoint": place.url("/token"), "client_id": "app",
+                "client_secret": "secret"}}),
+        ),
+        Caller::Guard(
             "aws-lambda",
             json!({"host": "127.0.0.1", "port": port, "disable_https": !is_https,
                 "aws_region": "eu-central-1", "aws_key": "k", "aws_secret": "s",

@@ -50,6 +50,11 @@ def test_rights_and_limits(documented: Documented, connect: Connect) -> None:
     assert next(calls for calls in range(41) if client.result("search", text="a").get("isError")) >= 20
 
 
+def test_rules_for_arguments(documented: Documented, connect: Connect) -> None:
+    client = connect("typescript1", documented("Restrict a tool's arguments"), key="replace-this-key")
+    assert [bool(client.result("search", text=text).get("isError")) for text in ("menu", "Salary", "a" * 101)] == [False, True, True]
+
+
 def test_single_prompts_and_resources(documented: Documented, connect: Connect) -> None:
     client = connect("typescript1", documented("Hide single prompts and resources"), key="replace-this-key")
     assert (client.names("prompts"), client.names("resources")) == ([], ["about"])

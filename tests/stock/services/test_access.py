@@ -96,7 +96,7 @@ OTHERS = """
     oas-validation opentelemetry post-function pre-function prometheus proxy-cache proxy-cache-advanced redirect request-callout
     request-deadline request-mirror request-size-limiting request-transformer request-transformer-advanced request-validator
     response-transformer response-transformer-advanced route-by-header route-filters route-transformer-advanced session statsd syslog
-    tcp-log tls-handshake-modifier tls-metadata-headers udp-log upstream-timeout xml-threat-protection zipkin
+    tcp-log tls-handshake-modifier tls-metadata-headers udp-log upstream-jwt upstream-oauth upstream-timeout xml-threat-protection zipkin
     concurrency-limiting retry-budget
 """
 

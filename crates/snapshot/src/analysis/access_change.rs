@@ -187,16 +187,23 @@ fn lifted_restrictions(rows: &[ChangedRow]) -> BTreeSet<&'static str> {
     let lifted = rows.iter().filter_map(|row| {
         let before = row.before.as_ref().filter(|before| !before.is_disabled())?;
         let old = before.typed::<PluginRow>()?;
-        let kind = plugin(&old.name).filter(|kind| kind.restricts_access())?;
+        let kind = plugin(&old.name)?;
         let new = row
             .after
             .as_ref()
             .and_then(|after| after.typed::<PluginRow>());
-        let loosens = new.is_some_and(|new| may_admit_more(&old.config, &new.config));
         let scope = before.parents();
         let mut new_scope = row.after.iter().flat_map(|after| after.parents());
         let stops = is_gone(row) || new_scope.any(|parent| !scope.contains(&parent));
         let is_needed = scope.iter().all(|(_, id)| !gone.contains(id));
+        if !kind.restricts_access() {
+            let remaining = new.as_ref().filter(|_| !stops);
+            let config = remaining.map_or(&serde_json::Value::Null, |new| &new.config);
+            let loosens = kind.properties.loosens_rules(&old.config, config);
+            return (is_needed && loosens).then_some(kind.name);
+        }
+
+        let loosens = new.is_some_and(|new| may_admit_more(&old.config, &new.config));
         // then the guards of each route tell whether it is lost
         let may_be_replaced =
             written.contains(kind.name) && matches!(scope[..], [("routes" | "services", _)]);

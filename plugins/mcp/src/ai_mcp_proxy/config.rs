@@ -6,6 +6,7 @@ use schema::types::{HeaderName, Url};
 use schema::{Check, Field, FieldType, Object, Record, RecordType, Value, Violations};
 use serde::{Deserialize, Serialize};
 
+use super::arguments::config::RuleConfig;
 use super::renames::Renames;
 use super::resources::ResourceRule;
 use super::rest::RestTool;
@@ -44,7 +45,8 @@ pub struct Config {
     /// and can have `acl`, `digest`, `exposed_name`, `exposed_description`, `annotations`,
     /// `input_schema` and `output_schema`. A [REST tool](#rest-tools) also has `description`,
     /// `method`, `scheme`, `host`, `path`, `excluded_paths`, `headers` and `query`, and OpenAPI's
-    /// `parameters`, `request_body` and `responses`.
+    /// `parameters`, `request_body` and `responses`. Any tool can have
+    /// [`rules`](#rules-for-arguments) for its arguments.
     pub tools: Option<Vec<ToolConfig>>,
     /// Permissions for single prompts of servers.
     #[field(extension, len_max(1000))]
@@ -104,6 +106,9 @@ pub struct ToolConfig {
     pub exposed_description: Option<String>,
     /// With `allow`, it replaces `default_acl` for this tool. Without, both apply.
     pub acl: Option<AccessList>,
+    /// [Rules](#rules-for-arguments) for the tool's arguments. The first one that matches decides.
+    #[field(extension, len_min(1), len_max(100))]
+    pub rules: Option<Vec<RuleConfig>>,
     /// SHA-256 of the approved definition, as 64 hexadecimal digits in lower case.
     #[field(len_eq(64), matches("^[0-9a-f]+$"))]
     pub digest: Option<String>,
@@ -345,7 +350,7 @@ pub struct LoggingConfig {
     /// Also logs the first 4 KiB of each request and response there.
     #[field(optional, default = false)]
     pub log_payloads: bool,
-    /// Logs the decisions of ACLs, limits and pins in `audit`.
+    /// Logs the decisions of ACLs, rules, limits and pins in `audit`.
     #[field(optional, default = false)]
     pub log_audits: bool,
 }

@@ -60,7 +60,7 @@ pub fn mistakes(
         }
 
         for source in sources.iter().filter(|source| has_login(&source.route)) {
-            if source.policy.has_acls {
+            if source.policy.restricts_callers() {
                 mistakes.push((listener.id, login_behind_listener(&source.name)));
             }
         }

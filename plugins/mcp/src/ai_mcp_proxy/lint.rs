@@ -4,6 +4,7 @@ use schema::RecordType;
 use troop_model::{PluginRow, is_derived_id};
 use troop_plugin::lint::Mistake;
 
+use super::arguments;
 use super::config::{AccessList, AclAttribute, Config, DEFAULT_TIMEOUT, Pinning, ProxyMode};
 use crate::kit::message::is_known_method;
 
@@ -39,6 +40,13 @@ pub fn mistakes(row: &PluginRow) -> Vec<Mistake> {
         fix: "remove it, or move it to the plugin that needs it".to_owned(),
     }));
     mistakes.extend(open_tools(&config));
+    mistakes.extend(
+        config
+            .tools
+            .iter()
+            .flatten()
+            .flat_map(arguments::config::mistakes),
+    );
     mistakes.extend(unknown_methods(&config));
     mistakes
 }

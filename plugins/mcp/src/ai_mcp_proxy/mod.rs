@@ -97,6 +97,41 @@
 //! resource that exists but isn't listed. On a `passthrough-listener`, it only checks the rules for
 //! resources after clients have listed both resources and templates.
 //!
+//! # Rules for arguments
+//! A tool's `rules` decide about each call that its ACLs allow. They don't change lists.
+//!
+//! ```yaml
+//! plugins:
+//! - name: ai-mcp-proxy
+//!   service: demo
+//!   config:
+//!     mode: passthrough-listener
+//!     tools:
+//!     - name: refund
+//!       rules:
+//!       - action: allow
+//!         arguments: {required: [amount], properties: {amount: {type: number, maximum: 100}}}
+//! ```
+//!
+//! A rule matches if the arguments match the JSON Schema (2020-12) in `arguments`, and if `callers`
+//! names the caller as an ACL would. It can omit either. The first matching rule decides with its
+//! `action`, which is `allow` or `deny`. If none matches, the call is denied. The model then gets a
+//! result with `isError` and the reason, and no limit counts the call. A tool can have 100 rules.
+//!
+//! Say what is allowed where you can. A rule that denies numbers above 100 doesn't match the text
+//! `"500"`, which many servers convert. A condition on a property also holds if that is missing or
+//! has another type, so `troop config lint` warns unless it is `required` and has a `type`.
+//! Keywords that check nothing, such as `format` or a typo, are rejected.
+//!
+//! A call is also rejected if its arguments are no object, take too long to check, or would match
+//! other rules on a server that ignores the case of names. An `Mcp-Param-*` header must repeat its
+//! argument. A `passthrough-listener` doesn't know which one that is, so it expects the argument
+//! with the header's name, or else any argument.
+//!
+//! Behind a listener, the rules of both plugins must allow a call, and both see the caller that the
+//! listener's route has identified. As with `deny` lists, a rule that denies some `callers` also
+//! denies those who aren't identified. For a REST tool, use the names of arguments that it lists.
+//!
 //! # Resources
 //! An entry of `resources` has a URI, or a template in which `{name}` stands for a segment and
 //! `{+path}` for several. `*` is no wildcard, and is rejected. An entry covers any query and
@@ -304,8 +339,8 @@
 //! `troop config openapi2mcp` writes
 //! [tools from an OpenAPI description](../how-to/openapi-tools.md).
 //!
-//! A `conversion-listener` passes REST requests below its path to the service. If it has ACLs,
-//! they get 403, because they would bypass them.
+//! A `conversion-listener` passes REST requests below its path to the service. If it has ACLs or
+//! rules, they get 403, because they would bypass them.
 //!
 //! # Scope
 //! Global, service or route.
@@ -316,6 +351,7 @@
 //!
 //! | Status | Reason |
 //! |---|---|
+//! | 200 | A rule denies the call's arguments |
 //! | 200 | A limit is reached, a tool doesn't match its pin, or a source fails |
 //! | 400 | The body is invalid or ambiguous JSON, has over 128 levels, or is a batch |
 //! | 400 | `MCP-Protocol-Version`, `Mcp-Method` or `Mcp-Name` says something else than the body |
@@ -333,6 +369,7 @@
 //!
 //! A response that has already begun ends with the error as an event, or else is aborted.
 
+mod arguments;
 mod call;
 mod config;
 mod decision;
@@ -446,6 +483,7 @@ impl Plugin for AiMcpProxy {
     const PROPERTIES: PluginProperties = PluginProperties::new()
         .copyable()
         .sealing_with_id()
+        .with_rules(arguments::config::are_loosened)
         .serving_mcp();
     type Config = Config;
 
@@ -572,7 +610,7 @@ impl AiMcpProxy {
             ProxyMode::UpstreamServer => {
                 Err(Reply::status(404).because("only listeners can use this MCP server"))
             }
-            ProxyMode::ConversionListener if self.policy.has_acls => Err(Reply::error(
+            ProxyMode::ConversionListener if self.policy.restricts_callers() => Err(Reply::error(
                 403,
                 "This route can only be used through its MCP tools",
             )),

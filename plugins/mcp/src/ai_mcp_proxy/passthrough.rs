@@ -11,6 +11,7 @@ use troop_kit::seal::{MAX_PLAIN, SealKind};
 use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
 use troop_plugin::{Exchange, Reply};
 
+use super::arguments::ToolCall;
 use super::call::CallState;
 use super::config::Pinning;
 use super::editor::ResponseEditor;
@@ -44,7 +45,7 @@ pub async fn access(
         .route(x.route.as_ref().map(|route| route.id).unwrap_or_default());
     state.watch = Some(Arc::clone(&watch));
     let mut editor = Box::new(ResponseEditor::new(policy, watch));
-    if policy.has_acls || !policy.limits.is_empty() {
+    if policy.restricts_callers() || !policy.limits.is_empty() {
         editor.caller = Caller::of(x);
         editor.resource_source = policy.guards_resources().then(|| Arc::clone(policy));
     }
@@ -201,6 +202,15 @@ fn check_rights<'a>(
         tracing::debug!(tool = called, "rejected the old name of a renamed MCP tool");
         return Err(RpcError::unknown(primitive, called, message.is_modern()));
     }
+
+    let call = ToolCall {
+        message: &message.outline,
+        rest_tool: None,
+        definition: "",
+    };
+    state
+        .admission(x, caller)
+        .check_arguments([&rules], &call)?;
     Ok(rules)
 }
 

@@ -13,6 +13,7 @@ use troop_model::is_derived_id;
 use troop_plugin::{Env, Exchange, Services};
 use uuid::Uuid;
 
+use super::arguments::ArgumentRule;
 use super::config::{AccessList, Config, Pinning};
 use super::limits::{self, CallLimit};
 use super::renames::Renames;
@@ -39,6 +40,7 @@ pub struct Policy {
     default_acls: [Option<AccessList>; 3],
     names: AclNames,
     pub has_acls: bool,
+    pub has_argument_rules: bool,
     /// Whether clients may get other lists than servers send.
     pub changes_lists: bool,
     pub pinning: Pinning,
@@ -51,6 +53,7 @@ pub struct Policy {
 
 pub struct ToolPolicy {
     acl: Option<AccessList>,
+    argument_rules: Vec<ArgumentRule>,
     pub digest: Option<String>,
     /// The fields of the definition that clients get in place of the server's.
     pub overrides: Object,
@@ -73,7 +76,11 @@ impl Policy {
         let mut tools = AHashMap::new();
         for tool in config.tools.take().into_iter().flatten() {
             let rest = config.mode.has_rest_tools().then(|| RestTool::new(&tool));
+            let argument_rules = tool.rules.iter().flatten().map(ArgumentRule::new);
             let policy = ToolPolicy {
+                argument_rules: argument_rules
+                    .collect::<Result<_, _>>()
+                    .map_err(|error| Violations::field("tools", error))?,
                 acl: tool.acl.clone().filter(|acl| *acl != AccessList::default()),
                 digest: tool.digest.clone(),
                 overrides: tool.overrides(),
@@ -118,6 +125,7 @@ impl Policy {
         let limits = config.rate_limiting.limits.iter().flatten();
         Ok(Self {
             id: env.id,
+            has_argument_rules: tools.values().any(|tool| !tool.argument_rules.is_empty()),
             tools,
             prompts,
             resources,
@@ -136,10 +144,11 @@ impl Policy {
         })
     }
 
-    /// The tools and prompts that have their own ACL or limit, or another name or description.
+    /// The tools and prompts that have their own ACL, rules, limit, name or description.
     pub fn named_in_rules(&self) -> impl Iterator<Item = (Primitive, &str)> {
         let configured = self.tools.iter().filter(|(name, tool)| {
             tool.acl.is_some()
+                || !tool.argument_rules.is_empty()
                 || tool.overrides.contains_key("description")
                 || self.renames.exposed(Primitive::Tools, name) != Some(name.as_str())
         });
@@ -155,14 +164,21 @@ impl Policy {
             .chain(prompts.map(|name| (Primitive::Prompts, name)))
     }
 
-    /// The default ACLs, and those of single tools, prompts and resources.
+    /// The default ACLs, those of single tools, prompts and resources, and the callers of rules.
     pub fn all_acls(&self) -> impl Iterator<Item = &AccessList> {
         let of_tools = self.tools.values().map(|tool| &tool.acl);
+        let argument_rules = self.tools.values().flat_map(|tool| &tool.argument_rules);
         of_tools
             .chain(&self.default_acls)
             .flatten()
+            .chain(argument_rules.filter_map(ArgumentRule::callers))
             .chain(self.prompts.values())
             .chain(self.resources.iter().map(|rule| &rule.acl))
+    }
+
+    /// Whether ACLs or rules for arguments may reject a request.
+    pub fn restricts_callers(&self) -> bool {
+        self.has_acls || self.has_argument_rules
     }
 
     /// Whether any ACL is about resources.
@@ -178,14 +194,15 @@ impl Policy {
         default.is_some_and(|acl| acl.allow.is_some()) && rules.names.subject != AclSubject::Scopes
     }
 
-    /// The rules for a tool or prompt, if an ACL has its name.
+    /// The rules for a tool or prompt, if an ACL or a rule for arguments has its name.
     pub fn rules_with_own_acl(&self, primitive: Primitive, name: &str) -> Option<Rules<'_>> {
         let name = match primitive {
             Primitive::Tools => self.tools.get_key_value(name)?.0,
             Primitive::Prompts => self.prompts.get_key_value(name)?.0,
             Primitive::Resources => return None,
         };
-        Some(self.rules(primitive, name)).filter(|rules| rules.own_acl().is_some())
+        Some(self.rules(primitive, name))
+            .filter(|rules| rules.own_acl().is_some() || !rules.for_arguments().is_empty())
     }
 
     /// `name` is the original one, not that of [`Renames`].
@@ -247,6 +264,11 @@ impl<'a> Rules<'a> {
         }
     }
 
+    /// The rules for the arguments of this tool.
+    pub fn for_arguments(&self) -> &'a [ArgumentRule] {
+        self.tool.map_or(&[], |tool| &tool.argument_rules)
+    }
+
     fn default_acl(&self) -> Option<&'a AccessList> {
         self.policy.default_acls[self.primitive as usize].as_ref()
     }
@@ -276,7 +298,7 @@ impl<'a> Rules<'a> {
     }
 
     /// A deny list that can't be evaluated denies, unless a later check may know more.
-    fn judge(&self, acl: &'a AccessList, caller: &Caller) -> AclVerdict<'a> {
+    pub fn judge(&self, acl: &'a AccessList, caller: &Caller) -> AclVerdict<'a> {
         let has_deny_list = acl.deny.as_ref().is_some_and(|denied| !denied.is_empty());
         if has_deny_list && !self.is_checked_again && !self.names.can_identify(caller) {
             tracing::debug!(plugin = %self.policy.id, "cannot compare the caller with a deny list");
@@ -424,7 +446,7 @@ impl Admission<'_> {
         self.record_with_scope(rules, rules.own_acl().is_some(), check, action, entry);
     }
 
-    fn record_with_scope(
+    pub fn record_with_scope(
         &mut self,
         rules: &Rules,
         has_own_acl: bool,

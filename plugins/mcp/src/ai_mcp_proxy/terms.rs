@@ -170,11 +170,13 @@ fn is_source(row: &PluginRow, tag: &str) -> bool {
         && tags.any(|own| own.0 == tag)
 }
 
+/// Rules for arguments count as ACLs.
 fn has_acls(config: &Value) -> bool {
     let lists = ["tools", "prompts", "resources"].into_iter();
     let of_entries = lists.flat_map(|list| items(&config[list]).map(|entry| &entry["acl"]));
     let mut acls = items(&config["default_acl"]).chain(of_entries);
     acls.any(|acl| acl["allow"].is_array() || items(&acl["deny"]).next().is_some())
+        || items(&config["tools"]).any(|tool| tool["rules"].is_array())
 }
 
 /// The first limit, and how many follow. `None` if there are no limits.

@@ -276,8 +276,16 @@ fn encoded_part(value: &str) -> Option<&str> {
 }
 
 fn header_text<'h>(header: &str, value: &'h [u8]) -> Option<Cow<'h, str>> {
+    if header == NAME_HEADER {
+        return decoded_value(value);
+    }
+    std::str::from_utf8(value).ok().map(Cow::Borrowed)
+}
+
+/// Reverts [`header_value`].
+pub fn decoded_value(value: &[u8]) -> Option<Cow<'_, str>> {
     let value = std::str::from_utf8(value).ok()?;
-    let Some(encoded) = encoded_part(value).filter(|_| header == NAME_HEADER) else {
+    let Some(encoded) = encoded_part(value) else {
         return Some(Cow::Borrowed(value));
     };
     String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?)

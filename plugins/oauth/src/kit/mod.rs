@@ -6,3 +6,4 @@ pub mod oauth2_token;
 pub mod old_options;
 pub(crate) mod provider;
 pub mod session;
+pub mod upstream_header;

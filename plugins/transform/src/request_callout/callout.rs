@@ -23,8 +23,8 @@ use super::caching::CalloutCache;
 use super::config::{CalloutConfig, CalloutProxyConfig, TimeoutConfig};
 use super::upstream::code;
 use super::values::{
-    CalloutTemplate, TemplateFields, client_fields, encode_query, failed, may_override, set_fields,
-    text,
+    CalloutTemplate, TemplateFields, client_fields, encode_body, encode_query, failed,
+    may_override, set_fields, text,
 };
 
 /// For the whole request, if no timeouts are configured.
@@ -434,11 +434,13 @@ impl CalloutRequest {
             (Value::Null, None) => Bytes::new(),
             (Value::String(text), None) => text.clone().into(),
             (value, None) => {
-                let mut names = headers.iter().map(|(name, _)| name);
-                if !names.any(|name| name.eq_ignore_ascii_case("content-type")) {
+                let mut all = headers.iter();
+                let declared = all.find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
+                let body = encode_body(value, declared.map(|(_, declared)| declared.as_str()));
+                if declared.is_none() {
                     headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
                 }
-                value.to_string().into()
+                body
             }
         };
         Ok(HttpRequest {

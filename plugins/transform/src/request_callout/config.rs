@@ -134,7 +134,7 @@ pub struct CalloutBodyConfig {
     /// Parses the body as JSON, so that `custom` can change single fields.
     #[field(optional, default = false)]
     pub decode: bool,
-    /// Fields of a JSON body to set. Values can be templates. Empty ones remove a field.
+    /// Fields of the [body](#bodies) to set. Values can be templates. Empty ones remove a field.
     pub custom: Option<CustomFields>,
 }
 
@@ -249,7 +249,7 @@ pub struct UpstreamBodyConfig {
     /// the body.
     #[field(optional, default = true)]
     pub decode: bool,
-    /// Fields of a JSON body to set. Values can be templates. Empty ones remove a field.
+    /// Fields of the [body](#bodies) to set. Values can be templates. Empty ones remove a field.
     pub custom: Option<CustomFields>,
 }
 

@@ -27,18 +27,26 @@
 //!     service: agent
 //!     config:
 //!       callouts:
-//!         - name: token
+//!         - name: plan
 //!           request:
-//!             url: https://login.internal/token
+//!             url: https://billing.internal/plans
 //!             method: POST
-//!             body: {custom: {client_id: troop}}
-//!             error: {on_error: retry, http_statuses: [500, 502, 503]}
+//!             headers: {custom: {Content-Type: application/x-www-form-urlencoded}}
+//!             body: {custom: {customer: "$(headers.x_consumer_username)"}}
+//!             error: {http_statuses: [400, 401, 403, 404, 429, 500, 502, 503, 504]}
 //!           response: {body: {decode: true}}
 //!       cache: {strategy: memory, cache_ttl: 60}
 //!       upstream:
 //!         headers:
-//!           custom: {Authorization: "Bearer $(callouts.token.response.body.access_token)"}
+//!           custom: {X-Plan: "$(callouts.plan.response.body.name)"}
 //! ```
+//!
+//! To get an OAuth 2.0 token for the service, use [upstream-oauth](upstream-oauth.md) instead. It
+//! shares one token among all clients, and renews it in time.
+//!
+//! # Bodies
+//! The fields in `body.custom` are sent as JSON. They are sent as a form if `headers.custom` sets
+//! `Content-Type` to `application/x-www-form-urlencoded`.
 //!
 //! # Templates
 //! The URL, the error message and the values in `custom` can contain Lua expressions: `$(...)`.
@@ -72,7 +80,7 @@
 //! # Caching
 //! With `cache.strategy`, responses are cached for `cache_ttl` seconds. Each client with the same
 //! consumer and groups gets the same response, as long as the callout sends the same URL, headers
-//! and body.
+//! and body. Only failures aren't cached, so list the service's errors in `http_statuses`.
 //!
 //! # Lua code
 //! `request.by_lua` runs before a callout, `response.by_lua` when its response has arrived, and

@@ -11,7 +11,9 @@ use troop_lua::phases::{LuaPhase, PhaseCode, PhaseSources};
 use troop_plugin::{Env, Exchange, PhaseResult, Reply};
 
 use super::config::UpstreamConfig;
-use super::values::{RenderedFields, TemplateFields, client_fields, may_override, set_fields};
+use super::values::{
+    RenderedFields, TemplateFields, client_fields, encode_body, may_override, set_fields,
+};
 
 pub struct UpstreamChanges {
     forwards_query: bool,
@@ -47,7 +49,10 @@ impl UpstreamChanges {
         let query = self.query.render(x, owner).await?;
         let headers = self.headers.render(x, owner).await?;
         let has_fields = !self.body.is_empty();
-        let body = self.new_body(x, owner).await?;
+        let mut custom = headers.iter();
+        let declared = custom.find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
+        let content_type = declared.and_then(|(_, value)| value.as_deref());
+        let body = self.new_body(x, content_type, owner).await?;
         if !self.forwards_query || !query.is_empty() {
             let mut arguments = match self.forwards_query {
                 true => Arguments::parse(x.query()),
@@ -80,7 +85,12 @@ impl UpstreamChanges {
     }
 
     /// `None` if the body stays as it is.
-    async fn new_body(&self, x: &mut Exchange, owner: &LuaOwner) -> Result<Option<Bytes>, Reply> {
+    async fn new_body(
+        &self,
+        x: &mut Exchange,
+        content_type: Option<&str>,
+        owner: &LuaOwner,
+    ) -> Result<Option<Bytes>, Reply> {
         if self.body.is_empty() {
             return Ok((!self.forwards_body).then(Bytes::new));
         }
@@ -90,7 +100,7 @@ impl UpstreamChanges {
             false => Map::new(),
         };
         set_fields(&mut object, fields);
-        Ok(Some(Value::Object(object).to_string().into()))
+        Ok(Some(encode_body(&Value::Object(object), content_type)))
     }
 }
 

@@ -138,6 +138,18 @@ pub fn encode_query(fields: &Map<String, Value>) -> String {
     out
 }
 
+const FORM: &str = "application/x-www-form-urlencoded";
+
+/// The fields of a body as a form if its `Content-Type` says so, and otherwise as JSON.
+pub fn encode_body(body: &Value, content_type: Option<&str>) -> bytes::Bytes {
+    let essence = content_type.and_then(|declared| declared.split(';').next());
+    let essence = essence.unwrap_or_default().trim();
+    match body {
+        Value::Object(fields) if essence.eq_ignore_ascii_case(FORM) => encode_query(fields).into(),
+        _ => body.to_string().into(),
+    }
+}
+
 /// A value as text, without quotes.
 pub fn text(value: &Value) -> String {
     match value {

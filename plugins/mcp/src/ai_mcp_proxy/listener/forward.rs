@@ -17,6 +17,7 @@ use super::links::LinkUse;
 use super::relay::{Relay, mirror_arguments, translated, wrapped_id};
 use super::session::ServerLink;
 use super::sources::Source;
+use crate::ai_mcp_proxy::arguments::ToolCall;
 use crate::ai_mcp_proxy::call::{CallState, ServerCall};
 use crate::ai_mcp_proxy::config::Pinning;
 use crate::ai_mcp_proxy::editor::ResponseEditor;
@@ -214,6 +215,12 @@ impl Visit<'_> {
             }
         }
         let definition = self.check_pins(&found, all_rules, &mut admission)?;
+        let call = ToolCall {
+            message: &message.outline,
+            rest_tool,
+            definition,
+        };
+        admission.check_arguments(rights.all(), &call)?;
 
         if let Some(tool) = rest_tool {
             let source = tool.choose_route(source);

@@ -202,7 +202,7 @@ impl Source {
         [own, joined]: [&str; 2],
     ) -> SmallVec<[Rules<'a>; 1]> {
         let mut found = SmallVec::new();
-        if own == joined || !(listener.has_acls || self.policy.has_acls) {
+        if own == joined || !(listener.restricts_callers() || self.policy.restricts_callers()) {
             return found;
         }
 

@@ -156,7 +156,7 @@ impl RestTool {
     }
 
     /// Gives each argument the name that it has in the tool's schema.
-    fn replace_aliases(&self, arguments: &mut Value) -> Result<(), String> {
+    pub fn replace_aliases(&self, arguments: &mut Value) -> Result<(), String> {
         let Some(arguments) = arguments.as_object_mut() else {
             return Ok(());
         };

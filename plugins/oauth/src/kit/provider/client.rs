@@ -186,23 +186,7 @@ impl AssertionSigner {
     }
 
     fn with_key(jwk: &ClientJwk, algorithm: Option<&str>) -> Result<Self, String> {
-        let default = match (jwk.kty.as_deref(), jwk.crv.as_deref()) {
-            (Some("RSA"), _) => "RS256",
-            (Some("EC"), Some("P-256")) => "ES256",
-            (Some("EC"), Some("P-384")) => "ES384",
-            (Some("OKP"), Some("Ed25519")) => "EdDSA",
-            _ => return Err("use an RSA key, or one with P-256, P-384 or Ed25519".to_owned()),
-        };
-        let algorithm = algorithm.or(jwk.alg.as_deref()).unwrap_or(default);
-        let algorithm: Algorithm = algorithm
-            .parse()
-            .map_err(|_| format!("unsupported algorithm {algorithm}"))?;
-        let key = private_key(jwk).ok_or("the key is invalid or incomplete")?;
-        let fits = key.family() == algorithm.family()
-            && (jwk.kty.as_deref() != Some("EC") || default.parse() == Ok(algorithm));
-        if !fits {
-            return Err(format!("the key can't be used for {algorithm:?}"));
-        }
+        let (algorithm, key) = signing_key(jwk, algorithm)?;
         let mut header = Header::new(algorithm);
         header.kid = jwk.kid.clone();
         Ok(Self { header, key })
@@ -220,6 +204,31 @@ impl AssertionSigner {
         });
         jsonwebtoken::encode(&self.header, &claims, &self.key).map_err(|error| error.to_string())
     }
+}
+
+/// A private key with its algorithm: the given one, the key's own, or the usual one for its type.
+pub fn signing_key(
+    jwk: &ClientJwk,
+    algorithm: Option<&str>,
+) -> Result<(Algorithm, EncodingKey), String> {
+    let default = match (jwk.kty.as_deref(), jwk.crv.as_deref()) {
+        (Some("RSA"), _) => "RS256",
+        (Some("EC"), Some("P-256")) => "ES256",
+        (Some("EC"), Some("P-384")) => "ES384",
+        (Some("OKP"), Some("Ed25519")) => "EdDSA",
+        _ => return Err("use an RSA key, or one with P-256, P-384 or Ed25519".to_owned()),
+    };
+    let algorithm = algorithm.or(jwk.alg.as_deref()).unwrap_or(default);
+    let algorithm: Algorithm = algorithm
+        .parse()
+        .map_err(|_| format!("unsupported algorithm {algorithm}"))?;
+    let key = private_key(jwk).ok_or("the key is invalid or incomplete")?;
+    let fits = key.family() == algorithm.family()
+        && (jwk.kty.as_deref() != Some("EC") || default.parse() == Ok(algorithm));
+    if !fits {
+        return Err(format!("the key can't be used for {algorithm:?}"));
+    }
+    Ok((algorithm, key))
 }
 
 /// The private key in the format for signing.

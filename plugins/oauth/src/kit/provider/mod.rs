@@ -1,4 +1,4 @@
-//! What `openid-connect` and `ai-mcp-oauth2` share to work with an identity provider.
+//! What plugins share to work with an identity provider.
 
 pub mod claims;
 pub mod client;
