@@ -14,6 +14,7 @@ mod manifests;
 mod mcp;
 mod models;
 mod nginx;
+mod processors;
 mod shared_limits;
 mod tags;
 
@@ -37,5 +38,6 @@ pub fn all() -> impl Iterator<Item = &'static FuzzTarget> {
     let peers = cluster::TARGETS.iter().chain(shared_limits::TARGETS);
     let peers = peers.chain(followers::TARGETS);
     let upstreams = events::TARGETS.iter().chain(models::TARGETS);
+    let upstreams = upstreams.chain(processors::TARGETS);
     clients.chain(upstreams).chain(peers)
 }

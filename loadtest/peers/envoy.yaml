@@ -1,5 +1,5 @@
-# Envoy as a peer: it forwards everything and keeps its connections to the upstream. It only logs requests and applies
-# policies in scenarios that compare equal work.
+# Envoy as a peer: it forwards everything and keeps its connections to the upstream. It only logs requests, applies
+# policies and calls a processor in scenarios that compare equal work.
 static_resources:
   listeners:
   - name: http
@@ -41,6 +41,11 @@ static_resources:
           {{with_policies}}    filter_enabled: {runtime_key: limit_enabled, default_value: {numerator: 100}}
           {{with_policies}}    filter_enforced: {runtime_key: limit_enforced, default_value: {numerator: 100}}
           {{with_policies}}    enable_x_ratelimit_headers: DRAFT_VERSION_03
+          {{with_processor}}- name: envoy.filters.http.ext_proc
+          {{with_processor}}  typed_config:
+          {{with_processor}}    "@type": type.googleapis.com/envoy.extensions.filters.http.ext_proc.v3.ExternalProcessor
+          {{with_processor}}    grpc_service: {envoy_grpc: {cluster_name: grpc}}
+          {{with_processor}}    message_timeout: 60s
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router

@@ -103,6 +103,11 @@ pub fn document(
             {"consumer": first, "key": RSA_ISSUER, "rsa_public_key": RSA_KEY, "algorithm": "RS256"},
         ]);
     }
+    if plugins.contains(&"ext-proc")
+        && let Some(services) = document["services"].as_array_mut()
+    {
+        services.push(json!({"name": "processor", "url": format!("grpc://{live}")}));
+    }
     if let (Some(kind), Some(services)) = (setup.service, document["services"].as_array_mut()) {
         services.push(special_service(kind, upstream, live));
     }
@@ -173,6 +178,8 @@ fn config(plugin: &str, setup: &GatewaySetup, sinks: &Sinks) -> Value {
         }),
         "canary" => json!({"percentage": 50, "upstream_host": sinks.http.ip().to_string(),
             "upstream_port": sinks.http.port()}),
+        "ext-proc" => json!({"processors": [{"service": "processor", "timeout": 60_000}]}),
+        "forward-auth" => json!({"url": format!("http://{}/", sinks.http)}),
         "correlation-id" => json!({"header_name": "x-correlation-id"}),
         "loggly" => json!({"host": sinks.udp.ip().to_string(), "port": sinks.udp.port(),
             "key": "key"}),

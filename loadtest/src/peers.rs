@@ -160,12 +160,15 @@ impl TemplateValues {
     fn add_job(&mut self, job: Option<PeerJob<'_>>, syntax: LogSyntax) {
         let has_policies = job.is_some_and(|job| job.job == Job::PoliciesAndLog);
         let line_start = |is_used: bool| if is_used { "" } else { "# " }.to_owned();
+        let has_processor = job.is_some_and(|job| job.job == Job::Processor);
+        let job = job.filter(PeerJob::writes_log);
         let format = job.map(|job| log_format(job.record, syntax));
 
         self.0.extend([
             ("with_log", line_start(job.is_some())),
             ("without_log", line_start(job.is_none())),
             ("with_policies", line_start(has_policies)),
+            ("with_processor", line_start(has_processor)),
             ("log_format", format.unwrap_or_default()),
             ("issuer", ISSUER.to_owned()),
             ("secret", SECRET.to_owned()),
@@ -285,6 +288,7 @@ impl PeerGateway {
             PeerLoad::Nothing | PeerLoad::Plain => false,
             PeerLoad::Only(name) => name == self.name(),
             PeerLoad::Same | PeerLoad::EqualWork(Job::Log) => self.is_general_proxy(),
+            PeerLoad::EqualWork(Job::Processor) => *self == Self::Envoy,
             // Open-source nginx can't verify a JWT without a script.
             PeerLoad::EqualWork(Job::PoliciesAndLog) => matches!(self, Self::Haproxy | Self::Envoy),
         }
@@ -443,7 +447,7 @@ impl PeerGateway {
         Ok(RunningGateway {
             listeners,
             pid: Some(service.id()),
-            log: job.map(|_| LogFile::new(log)),
+            log: job.filter(PeerJob::writes_log).map(|_| LogFile::new(log)),
             _service: Some(service),
         })
     }

@@ -173,6 +173,7 @@ pub const CHANGING: &str = "troop, changing";
 pub const TWO_PROCESSES: &str = "troop, two processes";
 pub const IN_CLUSTER: &str = "troop, in a cluster";
 const TROOP_PLAIN: &str = "troop, plain";
+const TROOP_FORWARD_AUTH: &str = "troop, forward-auth";
 const TROOP_ONE: &str = "troop, one consumer";
 
 /// The name of a subject when the profile-guided build takes Troop's place.
@@ -181,6 +182,7 @@ pub fn packaged(subject: &'static str) -> &'static str {
         TROOP => "troop package",
         TROOP_PLAIN => "troop package, plain",
         TROOP_ONE => "troop package, one consumer",
+        TROOP_FORWARD_AUTH => "troop package, forward-auth",
         IN_CLUSTER => "troop package, in a cluster",
         CHANGING => "troop package, changing",
         other => other,
@@ -520,6 +522,14 @@ pub static SCENARIOS: &[Scenario] = &[
         asks: RequestProfile { credential: CredentialKind::Jwt, ..PLAIN },
         beside: PeerLoad::EqualWork(Job::PoliciesAndLog),
         figures: &[CPU_OF_FASTEST], needs_many_rounds: true, ..SCENARIO },
+    Scenario { name: "ext-proc", title: "ext-proc, with a processor that passes headers on",
+        setup: with(0, &["ext-proc"]), beside: PeerLoad::EqualWork(Job::Processor),
+        reference: Some(ReferenceRun { name: TROOP_FORWARD_AUTH,
+            setup: with(0, &["forward-auth"]), asks: PLAIN }),
+        figures: &[
+            over(ENVOY, cpu("CPU, of Envoy's")),
+            over(TROOP_FORWARD_AUTH, cpu("CPU, of forward-auth's")),
+        ], ..SCENARIO },
     Scenario { name: "eight-plugins", title: "8 plugins on one route: jwt, rate-limiting, cors, \
         request-transformer, request-validator, ip-restriction, prometheus, file-log",
         setup: with(1, &["jwt", "rate-limiting", "cors", "request-transformer",

@@ -163,6 +163,7 @@ fn config(plugin: &str) -> Value {
         "ai-mcp-oauth2" => {
             json!({"resource": "https://a.test/", "authorization_servers": ["https://id.test"]})
         }
+        "ext-proc" => json!({"processors": [{"service": Uuid::from_u128(4)}]}),
         "forward-auth" => json!({"url": "http://127.0.0.1:1/auth"}),
         "opa" => json!({"opa_path": "/v1/data/a"}),
         "openid-connect" => json!({"issuer": "https://id.test"}),

@@ -44,9 +44,33 @@ mod long {
         assert!(done.success, "{}{}", done.stdout, done.stderr);
     }
 
+    #[test]
+    #[ignore = "takes minutes, needs all-tools, namespaces"]
+    fn the_ext_proc_examples_run_as_their_readmes_say() {
+        for example in ["firewall", "guardrail"] {
+            let page = format!("examples/ext-proc/{example}/README.md");
+            install_and_run("tests/how_to/install-ext-proc.sh", &page);
+        }
+    }
+
+    #[test]
+    #[ignore = "takes minutes, needs all-tools"]
+    fn envoy_does_what_the_tests_of_ext_proc_say_of_it() {
+        let trial = "tests/how_to/install-ext-proc.sh && . tests/tools/environment.sh && \
+            ENVOY=$TOOLS/ext-proc/envoy/bin/envoy tests/stock/run.sh ext_proc long_envoy.py";
+        let mut command = Command::new("bash");
+        command.args(["-c", trial]).current_dir(root());
+
+        let done = output(command.env("TROOP", program()));
+        assert!(done.success, "{}{}", done.stdout, done.stderr);
+    }
+
     fn run_with_keycloak(page: &str) {
-        let installer = root().join("tests/how_to/keycloak/install.sh");
-        let installed = output(&mut Command::new(installer));
+        install_and_run("tests/how_to/keycloak/install.sh", page);
+    }
+
+    fn install_and_run(installer: &str, page: &str) {
+        let installed = output(&mut Command::new(root().join(installer)));
         assert!(
             installed.success,
             "{}{}",

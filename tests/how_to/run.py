@@ -33,7 +33,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
-PAGES = ["docs/how-to/*.md", "docs/tutorial.md", "docs/concepts/*.md"]
+PAGES = ["docs/how-to/*.md", "docs/tutorial.md", "docs/concepts/*.md", "examples/ext-proc/python/README.md"]
 PART = re.compile(r"^<!-- test: (\w+) ?([^\n]*?) -->$|^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 SHELL = ["unshare", "--map-root-user", "--net", "--uts", "--pid", "--mount-proc", "--kill-child", "bash"]
 PAGE_SECONDS = 150

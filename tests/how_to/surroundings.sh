@@ -37,6 +37,17 @@ start_troop() {
   eval "$commands"
 }
 
+# Provides the examples, and the Python environment that the page would have installed into `target/NAME`.
+# use_example NAME ENVIRONMENT
+use_example() {
+  mkdir -p target
+  ln -s "$PROJECT/examples" examples
+  ln -s "$TOOLS/$2" "target/$1"
+  export PYTHONDONTWRITEBYTECODE=1
+}
+
+is_listening() { (exec 3<> "/dev/tcp/127.0.0.1/$1"); }
+
 # A limit must not start again while a page counts.
 not_at_the_end_of_an_hour() { [ $((EPOCHSECONDS % 3600)) -lt 3570 ]; }
 

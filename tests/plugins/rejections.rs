@@ -31,6 +31,7 @@ fn acting_plugins(server: &Upstream, service: &Value) -> Vec<(&'static str, Valu
     let filters = json!({"filters": [{"redirect": {"path": {"replacement": "/new"}}}]});
     let proxy = json!({"http_proxy_host": "127.0.0.1", "http_proxy_port": port});
     let mirror = json!({"mirrors": [{"service": service["id"]}]});
+    let processors = json!({"processors": [{"service": service["id"]}]});
     let code = json!({"access": ["kong.response.exit(200)"]});
 
     vec![
@@ -42,6 +43,7 @@ fn acting_plugins(server: &Upstream, service: &Value) -> Vec<(&'static str, Valu
         ("aws-lambda", lambda),
         ("azure-functions", azure),
         ("circuit-breaker", json!({})),
+        ("ext-proc", processors),
         ("forward-proxy", proxy),
         (
             "graphql-proxy-cache-advanced",

@@ -37,8 +37,9 @@ check_go() {
     [ -z "$(files '*.go' | xargs --no-run-if-empty gofmt -l)" ] || fail "run gofmt"
 
     # The conformance suite is one call, and linting it would compile Kubernetes' libraries for ten minutes.
-    # Only a long trial compiles the libraries of OpenTelemetry's collector.
-    files '*.go' ':!tests/kubernetes/conformance' ':!tests/plugins/collectors' | xargs --no-run-if-empty dirname | sort -u | while read -r folder; do
+    # Only a long trial compiles the libraries of OpenTelemetry's collector, and those of the firewall.
+    files '*.go' ':!tests/kubernetes/conformance' ':!tests/plugins/collectors' ':!examples/ext-proc/firewall' \
+        | xargs --no-run-if-empty dirname | sort -u | while read -r folder; do
         # Go would keep statistics in the home folder.
         (cd "$folder" && XDG_CONFIG_HOME=$TOOLS/cache golangci-lint run --config "$OLDPWD/.config/golangci.yml" .)
     done

@@ -19,7 +19,9 @@ use troop_base::eviction::{self, EvictionCandidate};
 use troop_followers::limits::QuotaNews;
 use troop_ratelimit::{Counts, Division, SharedCounters, TakeRequest, TakeResponse, Window};
 use troop_runtime::services::counters::Moment;
-use troop_store::postgres::{CountExchange, CountingPeers, NodeCounters, PostgresStore, SharedWindow};
+use troop_store::postgres::{
+    CountExchange, CountingPeers, NodeCounters, PostgresStore, SharedWindow,
+};
 
 use self::inherited::InheritedCounts;
 pub use self::inherited::KnownCounts;

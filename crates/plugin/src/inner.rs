@@ -15,6 +15,7 @@ use troop_http::Body;
 use troop_model::{Route, Service};
 use uuid::Uuid;
 
+use crate::service_call::{ServiceCall, StartedCall};
 use crate::{Exchange, Instance, PhaseResult};
 
 /// A route of one version of the configuration. Keeps no plugin alive, so plugins can store it.
@@ -179,6 +180,12 @@ pub trait InnerSender {
     fn mirror(self: Rc<Self>, _parent: &Exchange, _service: &str) -> Option<MirroredRequest> {
         None
     }
+
+    /// For bundled plugins: see [`ServiceCall::start`].
+    #[doc(hidden)]
+    fn call_service(self: Rc<Self>, _parent: &Exchange, _: ServiceCall<'_>) -> Option<StartedCall> {
+        None
+    }
 }
 
 thread_local! {
@@ -197,8 +204,11 @@ pub fn register(sender: &Rc<dyn InnerSender>) {
 
 /// What sends the inner requests of `parent`, which can't be an inner request itself.
 pub fn sender(parent: &Exchange) -> Result<Rc<dyn InnerSender>, InnerError> {
-    let newest = SENDERS.with_borrow(|senders| senders.iter().rev().find_map(rc::Weak::upgrade));
-    newest
+    newest_sender()
         .filter(|_| parent.find_shared::<IsInner>().is_none())
         .ok_or(InnerError::NoClient)
+}
+
+pub(crate) fn newest_sender() -> Option<Rc<dyn InnerSender>> {
+    SENDERS.with_borrow(|senders| senders.iter().rev().find_map(rc::Weak::upgrade))
 }

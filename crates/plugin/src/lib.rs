@@ -33,6 +33,7 @@ pub mod properties;
 pub mod quotas;
 pub mod registry;
 pub mod reply;
+pub mod service_call;
 pub mod summary;
 pub mod testing;
 pub mod timed;

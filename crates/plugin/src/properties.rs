@@ -13,6 +13,7 @@ use crate::quotas::QuotaReader;
 pub struct PluginProperties {
     is_copyable: bool,
     is_passive: bool,
+    streams_responses: bool,
     rejects_early: Option<fn(&Value) -> bool>,
     pub(crate) credential: Option<ConsumerCredential>,
     credential_headers: Option<fn(&Value) -> Vec<&str>>,
@@ -47,6 +48,7 @@ impl PluginProperties {
         Self {
             is_copyable: false,
             is_passive: false,
+            streams_responses: false,
             rejects_early: None,
             credential: None,
             credential_headers: None,
@@ -82,6 +84,14 @@ impl PluginProperties {
     /// and [early rejections](Self::rejecting_early), whatever their priorities are.
     pub const fn passive(mut self) -> Self {
         self.is_passive = true;
+        self
+    }
+
+    /// [`Plugin::response`](crate::Plugin::response) only waits for the response's headers, and can
+    /// read or wrap the body itself. It runs after the plugins that need whole responses. It also
+    /// runs for WebSocket handshakes, gRPC, and the results of MCP listeners.
+    pub const fn streaming_responses(mut self) -> Self {
+        self.streams_responses = true;
         self
     }
 
@@ -205,6 +215,11 @@ impl PluginProperties {
     /// See [`Self::passive`].
     pub fn is_passive(&self) -> bool {
         self.is_passive
+    }
+
+    /// See [`Self::streaming_responses`].
+    pub fn streams_responses(&self) -> bool {
+        self.streams_responses
     }
 
     /// Whether any configuration can have an early turn: see [`Self::rejecting_early`].

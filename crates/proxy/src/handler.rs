@@ -13,6 +13,7 @@ use bytes::Bytes;
 use troop_http::{Body, BodyError, HttpError, Request, Response, Version};
 use troop_plugin::Exchange;
 use troop_plugin::exchange::ClientInfo;
+use troop_plugin::exchange::hooks::AbortedByPlugin;
 
 use crate::client::private::PrivatePools;
 use crate::server::counters::TurnedAway;
@@ -156,6 +157,9 @@ impl ExchangeEnd {
     pub fn after(error: &BodyError) -> Self {
         match error {
             BodyError::Io(error) if error.get_ref().is_some_and(|e| e.is::<HeldUpByClient>()) => {
+                Self::Truncated
+            }
+            BodyError::Io(error) if error.get_ref().is_some_and(|e| e.is::<AbortedByPlugin>()) => {
                 Self::Truncated
             }
             BodyError::Incomplete | BodyError::Malformed(_) | BodyError::Io(_) => {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow};
 use super::{Bench, Notebook, SETTLE, open_address, sample};
 use crate::admin::Admin;
 use crate::equal_work::format::check_record;
-use crate::equal_work::{Job, PeerJob, check_policies};
+use crate::equal_work::{Job, PeerJob, check_policies, processor};
 use crate::load::turns::{self, Contender};
 use crate::load::{LoadPlan, LoadResult, Pace, Protocol};
 use crate::measure::Round;
@@ -102,6 +102,11 @@ impl Bench {
             }
         }
 
+        if scenario.beside == PeerLoad::EqualWork(Job::Processor) {
+            self.add_peers_with_processor(scenario, &mut subjects)
+                .await?;
+            return Ok(subjects);
+        }
         if let PeerLoad::EqualWork(job) = scenario.beside {
             self.add_peers_with_job(scenario, job, &mut subjects)
                 .await?;
@@ -119,6 +124,29 @@ impl Bench {
             }
         }
         Ok(subjects)
+    }
+
+    /// Starts the peers that can call an external processor, and checks that they and Troop do.
+    async fn add_peers_with_processor(
+        &self,
+        scenario: &Scenario,
+        subjects: &mut Vec<Subject>,
+    ) -> Result<(), ScenarioError> {
+        let checked = processor::check(subjects[0].plan.address).await;
+        checked.context(TROOP)?;
+
+        let job = PeerJob {
+            job: Job::Processor,
+            record: &serde_json::Value::Null,
+        };
+        for peer in &self.peers {
+            if let Some(subject) = self.peer(peer, scenario, Some(job)).await? {
+                let checked = processor::check(subject.plan.address).await;
+                checked.context(subject.name)?;
+                subjects.push(subject);
+            }
+        }
+        Ok(())
     }
 
     /// Starts peers with the job of the first subject, and checks that all subjects do it. A peer

@@ -2,6 +2,7 @@
 
 pub mod format;
 pub mod log_file;
+pub mod processor;
 
 use std::net::SocketAddr;
 
@@ -22,6 +23,8 @@ pub enum Job {
     Log,
     /// It also verifies a JWT, limits the rate and changes headers.
     PoliciesAndLog,
+    /// It only sends the headers of the request and the response to an external processor.
+    Processor,
 }
 
 /// The job of a peer, with a record of Troop as the model for its own records.
@@ -29,6 +32,12 @@ pub enum Job {
 pub struct PeerJob<'a> {
     pub job: Job,
     pub record: &'a Value,
+}
+
+impl PeerJob<'_> {
+    pub fn writes_log(&self) -> bool {
+        self.job != Job::Processor
+    }
 }
 
 /// Fails unless the gateway at this address verifies tokens, counts requests and changes headers.

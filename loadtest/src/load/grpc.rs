@@ -7,6 +7,7 @@ use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use tokio::net::TcpStream;
 
+use crate::equal_work::processor;
 use crate::load::{LoadRun, Requests};
 use crate::peers::BODY;
 
@@ -65,23 +66,30 @@ async fn read(body: &mut RecvStream, wanted: usize) -> Result<u64, h2::Error> {
 pub async fn serve(stream: TcpStream) -> Result<(), h2::Error> {
     let mut connection = h2::server::handshake(stream).await?;
     while let Some((request, respond)) = connection.accept().await.transpose()? {
-        tokio::task::spawn_local(echo(request, respond));
+        tokio::task::spawn_local(serve_call(request, respond));
     }
     Ok(())
 }
 
-async fn echo(
+async fn serve_call(
     call: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) -> Result<(), h2::Error> {
     let mut head = Response::new(());
     let grpc = HeaderValue::from_static("application/grpc");
     head.headers_mut().insert("content-type", grpc);
-    let (mut request, mut response) = (call.into_body(), respond.send_response(head, false)?);
-    while let Some(bytes) = request.data().await.transpose()? {
-        request.flow_control().release_capacity(bytes.len())?;
-        response.send_data(bytes, false)?;
+    let mut response = respond.send_response(head, false)?;
+
+    if call.uri().path() == processor::METHOD {
+        processor::process(call.into_body(), &mut response).await?;
+    } else {
+        let mut request = call.into_body();
+        while let Some(bytes) = request.data().await.transpose()? {
+            request.flow_control().release_capacity(bytes.len())?;
+            response.send_data(bytes, false)?;
+        }
     }
+
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static("0"));
     response.send_trailers(trailers)

@@ -97,7 +97,7 @@ OTHERS = """
     request-deadline request-mirror request-size-limiting request-transformer request-transformer-advanced request-validator
     response-transformer response-transformer-advanced route-by-header route-filters route-transformer-advanced session statsd syslog
     tcp-log tls-handshake-modifier tls-metadata-headers udp-log upstream-timeout xml-threat-protection zipkin
-    concurrency-limiting retry-budget
+    concurrency-limiting ext-proc retry-budget
 """
 
 

@@ -105,7 +105,8 @@ pub async fn announce_regularly(context: Weak<AdminContext>) {
         }
 
         // A silent member must not delay the next notice.
-        if let Some(quotas) = QuotaNews::of(&context.services).announce(followers.map(Arc::as_ref)) {
+        if let Some(quotas) = QuotaNews::of(&context.services).announce(followers.map(Arc::as_ref))
+        {
             tokio::spawn(tell_members(Arc::clone(&context), quotas));
         }
     }
@@ -113,8 +114,12 @@ pub async fn announce_regularly(context: Weak<AdminContext>) {
 
 /// Announces what is left to announce. Call it before the member disconnects its followers.
 pub async fn finish(context: Arc<AdminContext>) {
-    let (followers, news) = (context.running.followers(), QuotaNews::of(&context.services));
-    let notices = std::iter::from_fn(|| news.announce(followers.map(Arc::as_ref))).take(MAX_LAST_NOTICES);
+    let (followers, news) = (
+        context.running.followers(),
+        QuotaNews::of(&context.services),
+    );
+    let notices =
+        std::iter::from_fn(|| news.announce(followers.map(Arc::as_ref))).take(MAX_LAST_NOTICES);
     join_all(notices.map(|quotas| tell_members(Arc::clone(&context), quotas))).await;
 }
 

@@ -1,12 +1,13 @@
 //! How a plugin takes part in attempts and streamed responses.
 
+use std::cell::OnceCell;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use troop_http::Headers;
+use troop_http::{BodyError, Headers};
 
 use crate::inner::Responder;
 use crate::{Exchange, Instance, Reply, panics};
@@ -179,6 +180,32 @@ impl UpstreamOutcome {
 /// [`Exchange::find_shared`].
 #[derive(Default)]
 pub struct BufferedTrailers(pub Headers);
+
+/// Lets a plugin that wraps a response's body say why it has aborted it. A body can't reach its
+/// exchange, so it keeps a clone of this value from [`Exchange::shared`].
+#[derive(Clone, Default)]
+pub struct BodyAbort(Rc<OnceCell<AbortedByPlugin>>);
+
+/// The error of a body that a plugin has aborted. The upstream isn't to blame for it.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{reason}")]
+pub struct AbortedByPlugin {
+    pub plugin: &'static str,
+    pub reason: String,
+}
+
+impl BodyAbort {
+    /// Keeps the first reason for `GET /requests`, and returns the error for the body to end with.
+    pub fn abort(&self, plugin: &'static str, reason: String) -> BodyError {
+        let cause = self.0.get_or_init(|| AbortedByPlugin { plugin, reason });
+        std::io::Error::other(cause.clone()).into()
+    }
+
+    /// Why the body of this response was aborted, if a plugin has done so.
+    pub fn of(x: &Exchange) -> Option<&AbortedByPlugin> {
+        x.find_shared::<Self>()?.0.get()
+    }
+}
 
 /// A header filter puts this into [`Exchange::shared`] if its body filter may hold back the whole
 /// body. The headers then wait for the filters' first output, so that the client can still get 503

@@ -15,6 +15,7 @@ use troop_snapshot::{AddressSelection, RouteEntry, SelectedAddress, ServiceEntry
 use crate::client::{ResendableBody, UpstreamError};
 use crate::engine::displacement::give_way;
 use crate::engine::send::{Outgoing, UpstreamProtocol, is_repeatable};
+use crate::engine::service_calls::IsServiceCall;
 use crate::engine::{
     ErrorReply, ProxyEngine, calls, failures, hooks, in_flight, mirror, protocols, request_headers,
 };
@@ -174,6 +175,11 @@ impl ProxyEngine {
         if matches!(failure, UpstreamError::ConnectionLimit) {
             let account = outgoing.service.account();
             account.count_rejection(Resource::UpstreamConnections);
+        }
+
+        // A plugin keeps its side of a call open while it waits, which is no slow upload.
+        if x.find_shared::<IsServiceCall>().is_some() {
+            x.upstream.inconclusive = false;
         }
 
         // The time of a slow or broken upload says nothing about the target.

@@ -193,47 +193,53 @@ fn sent_in(fields: Option<&Headers>) -> CallEnd {
 }
 
 impl ProxyEngine {
-    /// Sets and counts the final status, and reports it to the balancer.
+    /// Ends a client's call, and counts its status.
     #[inline(never)]
     pub(super) fn finish_call(&self, x: &mut Exchange) {
-        let is_overdue = is_overdue(x);
-        let call = x.take_shared::<GrpcCall>().map(|call| *call);
-        let GrpcCall { timeout, response } = call.unwrap_or_default();
-
-        let (mut received, mut has_upstream_status) = (ResponsePart::Nothing, false);
-        if let Some(mut response) = response {
-            let end = response.progress.end.get();
-            received = response.progress.received.get();
-            has_upstream_status = matches!(end, CallEnd::Status(_));
-            if x.error.is_none() {
-                x.grpc_status = Some(end.status());
-            }
-            x.upstream.has_aborted |= matches!(end, CallEnd::Broken);
-            // clients must not make a target unhealthy with short deadlines
-            x.upstream.inconclusive |= is_overdue || matches!(end, CallEnd::Stopped(_));
-            if !x.upstream.inconclusive {
-                let health = HealthReport::Status(end.status().http_status());
-                let began = clock::now() - response.latency;
-                response.selection.report(&response.selected, health, began);
-            }
-        }
-
-        match x.grpc_status {
-            // Some servers also end a call with this status when its deadline passes.
-            Some(GrpcStatus::Cancelled) if !has_upstream_status || is_overdue => {
-                note_cancellation(x, timeout, received);
-            }
-            Some(GrpcStatus::DeadlineExceeded) if is_overdue => {
-                note_deadline(x, timeout.unwrap_or_default(), received);
-            }
-            _ => {}
-        }
+        report_end(x);
 
         if let Some(status) = x.grpc_status {
             self.call_counters[status as usize]
                 .get_or_init(|| self.options.grpc_calls.with_label_values(&[status.name()]))
                 .inc();
         }
+    }
+}
+
+/// Sets the final status of a call, and reports it to the balancer.
+#[inline(always)]
+pub(super) fn report_end(x: &mut Exchange) {
+    let is_overdue = is_overdue(x);
+    let call = x.take_shared::<GrpcCall>().map(|call| *call);
+    let GrpcCall { timeout, response } = call.unwrap_or_default();
+
+    let (mut received, mut has_upstream_status) = (ResponsePart::Nothing, false);
+    if let Some(mut response) = response {
+        let end = response.progress.end.get();
+        received = response.progress.received.get();
+        has_upstream_status = matches!(end, CallEnd::Status(_));
+        if x.error.is_none() {
+            x.grpc_status = Some(end.status());
+        }
+        x.upstream.has_aborted |= matches!(end, CallEnd::Broken);
+        // clients must not make a target unhealthy with short deadlines
+        x.upstream.inconclusive |= is_overdue || matches!(end, CallEnd::Stopped(_));
+        if !x.upstream.inconclusive {
+            let health = HealthReport::Status(end.status().http_status());
+            let began = clock::now() - response.latency;
+            response.selection.report(&response.selected, health, began);
+        }
+    }
+
+    match x.grpc_status {
+        // Some servers also end a call with this status when its deadline passes.
+        Some(GrpcStatus::Cancelled) if !has_upstream_status || is_overdue => {
+            note_cancellation(x, timeout, received);
+        }
+        Some(GrpcStatus::DeadlineExceeded) if is_overdue => {
+            note_deadline(x, timeout.unwrap_or_default(), received);
+        }
+        _ => {}
     }
 }
 

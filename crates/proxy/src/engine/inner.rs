@@ -14,6 +14,7 @@ use troop_plugin::inner::{
     MirroredRequest, PluginRoute, RouteHandle,
 };
 use troop_plugin::reply::{ReplyBody, ServiceResponse};
+use troop_plugin::service_call::{ServiceCall, StartedCall};
 use troop_plugin::{ConfigView, Exchange, Instance, Reply};
 use troop_snapshot::kept_config::KeptConfig;
 use troop_snapshot::{RouteEntry, Snapshot};
@@ -111,6 +112,14 @@ impl InnerSender for ProxyEngine {
 
     fn mirror(self: Rc<Self>, parent: &Exchange, service: &str) -> Option<MirroredRequest> {
         self.mirror_to(parent, service)
+    }
+
+    fn call_service(
+        self: Rc<Self>,
+        parent: &Exchange,
+        call: ServiceCall<'_>,
+    ) -> Option<StartedCall> {
+        self.start_call(parent, call)
     }
 }
 

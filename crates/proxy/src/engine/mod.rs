@@ -32,6 +32,7 @@ pub mod response_headers;
 mod response_phase;
 mod sampler;
 mod send;
+mod service_calls;
 mod traffic;
 mod usage;
 
@@ -262,7 +263,11 @@ impl ProxyEngine {
         }
         self.access(x, entry, Entrant::Client).await?;
         if let Some(responder) = access::responder(x) {
-            access::respond(x, responder).await?;
+            if entry.plan.buffers_responses {
+                out_of_line(|| self.respond_and_stream(x, responder)).await?;
+            } else {
+                access::respond(x, responder).await?;
+            }
         }
 
         let Some(service) = &entry.service else {

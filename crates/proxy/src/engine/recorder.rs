@@ -12,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use troop_base::clock;
 use troop_http::grpc::GrpcStatus;
 use troop_plugin::Exchange;
+use troop_plugin::exchange::hooks::BodyAbort;
 use troop_plugin::exchange::{RequestId, ResponseSource};
 use troop_plugin::reply::{ReplyBody, default_message};
 use troop_routing::balancer::NoPeer;
@@ -191,7 +192,8 @@ impl RequestRecorder {
             grpc_status: client_grpc_status(x).map(GrpcStatus::name),
             failure: x.failure().filter(|_| x.failed_body_filter.is_none()),
             reason,
-            plugin: x.error.as_ref().and_then(|error| error.plugin),
+            plugin: (x.error.as_ref().and_then(|error| error.plugin))
+                .or_else(|| Some(BodyAbort::of(x)?.plugin)),
             method: Some(shortened(x.request.method.as_str().into(), MAX_TEXT)),
             scheme: Some(x.client.scheme),
             host: host.map(|host| shortened(host.into(), MAX_TEXT)),
@@ -241,6 +243,9 @@ fn reason(x: &Exchange, end: ExchangeEnd, outcome: RequestOutcome) -> Option<Str
     let status = counted_status(x);
     if super::memory::was_rejected(x) {
         return Some(super::memory::REASON.to_owned());
+    }
+    if let Some(aborted) = BodyAbort::of(x) {
+        return Some(aborted.reason.clone());
     }
     if let Some(plugin) = x.failed_body_filter {
         return Some(format!("{plugin} could not modify the response body"));
@@ -341,6 +346,7 @@ fn millis(from: Instant, to: Instant) -> u64 {
 mod tests {
     use troop_http::{HttpError, Request};
     use troop_plugin::Reply;
+    use troop_plugin::exchange::hooks::BodyAbort;
     use troop_plugin::exchange::{Attempt, GatewayError};
     use troop_plugin::testing::exchange;
     use troop_runtime::services::recent_requests::{FailureKind, RequestFilter};

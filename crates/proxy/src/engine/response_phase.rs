@@ -1,21 +1,57 @@
-//! The `response` phase, for plugins that need the whole response of an upstream.
+//! The `response` phase, for plugins that wait before the client gets a response. Most of them need
+//! all of it. The others get it afterwards, with a body that may still be arriving.
 
 use std::pin::pin;
 
 use troop_http::BodyError;
 use troop_http::buffers::MemoryScope;
 use troop_plugin::exchange::hooks::BufferedTrailers;
+use troop_plugin::inner::Responder;
+use troop_plugin::reply::ReplyBody;
 use troop_plugin::{Exchange, Instance, Phases, Reply};
 
-use crate::engine::{ErrorReply, ProxyEngine, ResponseOrigin, memory, response_headers};
+use crate::engine::{ErrorReply, ProxyEngine, ResponseOrigin, access, memory, response_headers};
 use crate::handler::ExchangeEnd;
 
 /// Maximum size of a buffered body, in bytes. Larger ones are streamed.
 const MAX_BODY: usize = 1 << 20;
 
 impl ProxyEngine {
-    /// Buffers the response and runs the phase. `Err` replaces the response.
+    /// Runs the phase. `Err` replaces the response.
     pub(super) async fn response_phase(
+        &self,
+        x: &mut Exchange,
+        answered: &mut ResponseOrigin,
+    ) -> Result<(), ErrorReply> {
+        self.run_with_whole_response(x, answered).await?;
+
+        let result = run_plugins(x, |instance, _| streams_response(instance)).await;
+        result.inspect_err(|_| *answered = ResponseOrigin::GatewayAfterAttempt)
+    }
+
+    /// Lets a plugin respond in place of the upstream. Unless that is an error, the plugins that
+    /// stream responses get it. `Err` is the response.
+    pub(super) async fn respond_and_stream(
+        &self,
+        x: &mut Exchange,
+        responder: Responder,
+    ) -> Result<(), ErrorReply> {
+        let Err(response) = access::respond(x, responder).await else {
+            return Ok(());
+        };
+        if response.reply.status >= 400 || !x.plugins.iter().any(streams_response) {
+            return Err(response);
+        }
+
+        if response.reply.body != ReplyBody::InPlace {
+            self.render(x, response);
+        }
+        run_plugins(x, |instance, _| streams_response(instance)).await?;
+        Err(Reply::in_place(x).into())
+    }
+
+    /// Buffers the response if any plugins need all of it, and runs them.
+    async fn run_with_whole_response(
         &self,
         x: &mut Exchange,
         answered: &mut ResponseOrigin,
@@ -54,24 +90,8 @@ impl ProxyEngine {
             }
         }
 
-        // by index, so that the log phase finds the plugins if the client leaves meanwhile
-        for at in 0..x.plugins.len() {
-            let instance = x.plugins[at].clone();
-            if !needs_response(&instance, x) {
-                continue;
-            }
-
-            let mut result = memory::within(&scope, pin!(instance.response(x))).await;
-            memory::count_body(&scope, &mut x.response.body);
-            if scope.was_refused() {
-                result = Err(memory::reject(x, Some(instance.descriptor.name)));
-            }
-            if let Err(reply) = result {
-                *answered = ResponseOrigin::GatewayAfterAttempt;
-                return Err(ErrorReply::of_plugin(reply, &instance));
-            }
-        }
-        Ok(())
+        let result = run_plugins(x, needs_response).await;
+        result.inspect_err(|_| *answered = ResponseOrigin::GatewayAfterAttempt)
     }
 
     /// Runs the phase for the response of a service that a plugin has called.
@@ -84,6 +104,35 @@ impl ProxyEngine {
     }
 }
 
+/// Runs the phase of the plugins that are `wanted`, until one of them replaces the response.
+async fn run_plugins(
+    x: &mut Exchange,
+    wanted: fn(&Instance, &Exchange) -> bool,
+) -> Result<(), ErrorReply> {
+    // by index, so that the log phase finds the plugins if the client leaves meanwhile
+    for at in 0..x.plugins.len() {
+        if !wanted(&x.plugins[at], x) {
+            continue;
+        }
+
+        let (instance, share) = (x.plugins[at].clone(), memory::share(x));
+        let scope = MemoryScope::new(&share);
+        let result = memory::within(&scope, pin!(instance.response(x))).await;
+        memory::count_body(&scope, &mut x.response.body);
+        if scope.was_refused() {
+            return Err(memory::reject_for(x, &instance));
+        }
+        result.map_err(|reply| ErrorReply::of_plugin(reply, &instance))?;
+    }
+    Ok(())
+}
+
 fn needs_response(instance: &Instance, x: &Exchange) -> bool {
-    instance.phases.has(Phases::RESPONSE) && instance.needs_response(x)
+    instance.phases.has(Phases::RESPONSE)
+        && !streams_response(instance)
+        && instance.needs_response(x)
+}
+
+fn streams_response(instance: &Instance) -> bool {
+    instance.descriptor.properties.streams_responses()
 }

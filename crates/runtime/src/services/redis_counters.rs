@@ -544,7 +544,8 @@ impl SyncedCounters {
 
 impl Drop for SyncedCounters {
     fn drop(&mut self) {
-        let increments = (self.take_unsent()).map(|(counter, cost)| counter.increment_command(cost));
+        let increments =
+            (self.take_unsent()).map(|(counter, cost)| counter.increment_command(cost));
         self.enqueue(increments.collect());
         self.changed.notify_one();
     }

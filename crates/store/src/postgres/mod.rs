@@ -41,7 +41,9 @@ use self::server::PostgresServer;
 use super::embedded::position::Position;
 use super::{EmbeddedStore, HistoryLimits, Store, StoreError, StoredRows};
 pub use commands::CommandTable;
-pub use counters::{CountExchange, CountingPeers, CountsByProcess, NodeCounters, OpenCount, SharedWindow};
+pub use counters::{
+    CountExchange, CountingPeers, CountsByProcess, NodeCounters, OpenCount, SharedWindow,
+};
 pub use error::PostgresError;
 pub use health::PostgresHealth;
 pub use kong::KongDatabase;

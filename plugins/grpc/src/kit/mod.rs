@@ -1,4 +1,4 @@
-//! What both plugins use.
+//! What several plugins use.
 
 pub mod browsers;
 pub mod frames;

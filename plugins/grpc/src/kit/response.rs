@@ -95,7 +95,7 @@ pub async fn convert_unary(x: &mut Exchange) -> PhaseResult {
     while let Some(chunk) = poll_fn(|cx| x.response.body.poll_chunk(cx)).await {
         body.extend_from_slice(&chunk.map_err(|error| invalid_response(&error))?);
         if body.len() > PREFIX + MAX_MESSAGE {
-            return Err(invalid_response(&FrameError::TooLarge));
+            return Err(invalid_response(&FrameError::TooLarge(MAX_MESSAGE)));
         }
         if !memory.grow(body.len(), Need::Required) {
             return Err(Reply::status(503));
@@ -159,7 +159,7 @@ struct ConvertedBody {
 impl ConvertedBody {
     /// The next message that has arrived completely, as JSON.
     fn next_json(&mut self) -> Result<Option<Bytes>, ConversionError> {
-        let message = frames::take_message(&mut self.received)?;
+        let message = frames::take_message(&mut self.received, MAX_MESSAGE)?;
         let (Some(message), Some(output)) = (message, &self.format.json) else {
             return Ok(None);
         };

@@ -104,9 +104,9 @@
 //!
 //! Only GET and HEAD requests are copied, and only if all of their plugins allow it. Otherwise, one
 //! client waits for the new response while the others get the stale one. These plugins don't allow
-//! it: `ai-proxy`, `ai-proxy-advanced`, `ai-response-transformer`, `grpc-gateway`, `grpc-web`,
-//! `jq`, `oas-validation`, `post-function`, `pre-function`, `response-ratelimiting`, Lua plugins,
-//! and your own Rust plugins unless they declare that they are `copyable`. Requests to an MCP
+//! it: `ai-proxy`, `ai-proxy-advanced`, `ai-response-transformer`, `ext-proc`, `grpc-gateway`,
+//! `grpc-web`, `jq`, `oas-validation`, `post-function`, `pre-function`, `response-ratelimiting`,
+//! Lua plugins, and your own Rust plugins unless they are `copyable`. Requests to an MCP
 //! endpoint aren't copied either. With `request-deadline`, a copy has as much time as a request.
 //!
 //! With **`stale-if-error`**, clients get the stale response instead of 500, 502, 503 or 504. This

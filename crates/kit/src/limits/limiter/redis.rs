@@ -78,7 +78,8 @@ impl Limiter {
         };
 
         let (nodes, is_tolerant) = (store.nodes(), self.options.is_fault_tolerant);
-        let (response, counted) = match store.outage.shares.take(&asked.request, nodes, is_tolerant) {
+        let (response, counted) = match store.outage.shares.take(&asked.request, nodes, is_tolerant)
+        {
             OutageDecision::Undecided => return None,
             OutageDecision::Exhausted(response) => (response, 0),
             OutageDecision::Share(response) => {
