@@ -56,10 +56,24 @@ mod long {
     #[test]
     #[ignore = "takes minutes, needs all-tools"]
     fn envoy_does_what_the_tests_of_ext_proc_say_of_it() {
-        let trial = "tests/how_to/install-ext-proc.sh && . tests/tools/environment.sh && \
-            ENVOY=$TOOLS/ext-proc/envoy/bin/envoy tests/stock/run.sh ext_proc long_envoy.py";
+        run_script(
+            "tests/how_to/install-ext-proc.sh && . tests/tools/environment.sh && \
+            ENVOY=$TOOLS/ext-proc/envoy/bin/envoy tests/stock/run.sh ext_proc long_envoy.py",
+        );
+    }
+
+    #[test]
+    #[ignore = "takes minutes, needs all-tools"]
+    fn ext_proc_works_with_many_streams_and_on_both_kinds_of_workers() {
+        run_script(
+            "ulimit -S -n 8192 && tests/stock/run.sh ext_proc long_streams.py --capture=no && \
+            TROOP_PROXY_WORKERS=actix-web tests/stock/run.sh ext_proc",
+        );
+    }
+
+    fn run_script(script: &str) {
         let mut command = Command::new("bash");
-        command.args(["-c", trial]).current_dir(root());
+        command.args(["-c", script]).current_dir(root());
 
         let done = output(command.env("TROOP", program()));
         assert!(done.success, "{}{}", done.stdout, done.stderr);

@@ -159,13 +159,17 @@ impl ExchangeEnd {
             BodyError::Io(error) if error.get_ref().is_some_and(|e| e.is::<HeldUpByClient>()) => {
                 Self::Truncated
             }
-            BodyError::Io(error) if error.get_ref().is_some_and(|e| e.is::<AbortedByPlugin>()) => {
-                Self::Truncated
-            }
+            BodyError::Io(error) if is_decision_of_plugin(error) => Self::Truncated,
             BodyError::Incomplete | BodyError::Malformed(_) | BodyError::Io(_) => {
                 Self::UpstreamGone
             }
             BodyError::Timeout | BodyError::TooLarge(_) | BodyError::NoMemory => Self::Truncated,
         }
     }
+}
+
+/// Whether a plugin has aborted a body because of its contents, and not because of a failure.
+fn is_decision_of_plugin(error: &std::io::Error) -> bool {
+    let aborted = error.get_ref().and_then(|error| error.downcast_ref());
+    aborted.is_some_and(|aborted: &AbortedByPlugin| aborted.failure.is_none())
 }

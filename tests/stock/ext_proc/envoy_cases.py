@@ -67,6 +67,7 @@ def on_headers(mutation: dict[str, object], **more: object) -> Script:
 
 BLUE = ("x-color", "blue")
 PSEUDO = {":path": ("", b"/old"), ":method": ("", b"POST"), ":scheme": ("", b"http")}
+NEW_TARGET = headers((":path", "/new?a=1"), (":method", "PUT"), ("host", "other"))
 REPLACE = {"body": b"new!", "status": CommonResponse.CONTINUE_AND_REPLACE}
 
 CASES = [
@@ -78,7 +79,7 @@ CASES = [
     Case("append-action", on_headers(headers(BLUE, append_action="ADD_IF_ABSENT")), colors, ["blue"]),
     Case("remove", on_headers(headers(remove=("x-color",))), colors, []),
     Case("only-value", on_headers({"set_headers": [{"header": {"key": "x-color", "value": "blue"}}]}), colors, ["blue"], [""]),
-    Case("pseudo-headers", on_headers(headers((":path", "/new?a=1"), (":method", "PUT"), ("host", "other"))), target, ("POST /new?a=1", False)),
+    Case("pseudo-headers", on_headers(NEW_TARGET), target, ("POST /new?a=1", False)),
     Case("longer-body", {"request_body": change("request_body", body=b"longer")}, forwarded_body, (200, [(b"longer", ["6"])]), (500, [])),
     Case("replace", on_headers(headers(("content-length", "4")), **REPLACE), lambda it: it.service.received[0].body, b"new!"),
     Case("streamed-length", {}, lambda it: (it.response.body, it.response.headers["Content-Length"]), (b"hello", None)),

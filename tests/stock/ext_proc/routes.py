@@ -5,10 +5,13 @@ import http.client
 import itertools
 from typing import Any
 
+import pytest
 from harness import Gateway, Lab, Response, wait_for
 from servers import Processor, Received, Service
 
 NUMBERS = itertools.count()
+# A long trial also runs all other tests on actix-web, with TROOP_PROXY_WORKERS.
+ON_ALL_WORKERS = pytest.mark.parametrize("gateway", ["builtin", "actix-web"], indirect=True)
 
 
 class Route:

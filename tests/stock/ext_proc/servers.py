@@ -167,6 +167,10 @@ class Service:
             fields = [(name.lower(), value.strip()) for name, value in (text.split(":", 1) for text in lines)]
             received = Received(line.removesuffix(" HTTP/1.1"), fields)
             received.body = await reader.readexactly(int(dict(fields).get("content-length", 0)))
+            if received.all("transfer-encoding"):
+                while size := int(await reader.readline(), 16):
+                    received.body += (await reader.readexactly(size + 2))[:-2]
+                await reader.readline()
             self.received.append(received)
 
             for part in self.parts:

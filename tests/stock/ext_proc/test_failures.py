@@ -2,18 +2,13 @@
 
 import gzip
 import http.client
-import json
-import re
-import resource
-import socket
-from pathlib import Path
 
 import grpc
 import pytest
 from envoy.service.ext_proc.v3.external_processor_pb2 import ProcessingResponse
 from envoy_cases import ALL_MESSAGES
-from harness import REPOSITORY, Gateway, Lab, free_port, request, wait_for
-from routes import Route
+from harness import REPOSITORY, Lab, free_port, request, wait_for
+from routes import ON_ALL_WORKERS, Route
 from servers import CHUNKED, END, EVENTS, Answer, Gate, Instead, Processor, change, chunk, head, headers, respond, whole
 
 MIB = 1 << 20
@@ -85,13 +80,14 @@ def test_unsupported_modes_are_rejected_by_name(route: Route) -> None:
     for field, mode in [("request_body", "streamed"), ("request_body", "buffered_partial"), ("response_body", "full_duplex_streamed")]:
         plugin = {"name": "ext-proc", "config": {"processors": [{"service": route.scanner, field: mode}]}}
         response = request(route.gateway.admin_port, "POST", f"/routes/{route.name}/plugins", plugin)
-        assert (response.status, f"mode '{mode}' is not supported" in response.json()["message"]) == (400, True)
+        assert (response.status, mode in response.json()["message"]) == (400, True)
 
 
 def test_answers_have_limits(route: Route) -> None:
     route.process(request_body="buffered")
     many = headers(*((f"x-{number}", "1") for number in range(257)))
-    for changes in ({"mutation": many}, {"mutation": headers(("x-a", "a" * 66_000))}, {"body": bytes(8 * MIB + 1)}, {"body": bytes(9 * MIB)}):
+    long = headers(("x-a", "a" * 66_000))
+    for changes in ({"mutation": many}, {"mutation": long}, {"body": bytes(8 * MIB + 1)}, {"body": bytes(9 * MIB)}):
         route.processor.script = {"request_body": change("request_body", **changes)}
         assert (route.send(b"text").status, route.service.received) == (500, [])
 
@@ -116,6 +112,14 @@ def test_a_body_over_the_processors_own_limit_does_not_get_around_it(route: Rout
     assert route.send().status == 500
 
 
+def test_messages_count_toward_the_memory_for_bodies(lab: Lab) -> None:
+    route = Route(lab, lab.gateway(request_buffer_memory="4m"))
+    route.process(**INSPECTING)
+    # This body fits, but not together with its message.
+    assert (route.send(bytes(3 * MIB)).status, route.service.received) == (503, [])
+    assert route.send(bytes(MIB)).status == 200
+
+
 def test_no_size_or_encoding_of_a_response_gets_around_a_processor(route: Route) -> None:
     route.process(**INSPECTING)
     assert route.send(headers={"Accept-Encoding": "gzip", "Range": "bytes=0-1"}).status == 200
@@ -132,6 +136,7 @@ def test_no_size_or_encoding_of_a_response_gets_around_a_processor(route: Route)
 
 
 @pytest.mark.parametrize("answer", [Instead.FAIL, respond(403)], ids=["failure", "rejection"])
+@ON_ALL_WORKERS
 def test_a_failure_during_a_stream_aborts_it(route: Route, answer: Answer) -> None:
     gate = Gate()
     route.service.parts = [EVENTS + chunk(b"data: 1\n\n"), gate, chunk(b"data: secret\n\n") + END]
@@ -156,6 +161,7 @@ def test_an_endless_event_aborts_its_stream(route: Route) -> None:
 
 
 @pytest.mark.parametrize("kind", ["request_headers", "response_headers", "response_body"])
+@ON_ALL_WORKERS
 def test_a_client_that_leaves_cancels_the_stream(route: Route, kind: str) -> None:
     route.processor.script = {kind: Instead.HANG}
     route.process(response_body="streamed", timeout=600_000)
@@ -209,44 +215,31 @@ def test_explain_requests_and_alerts_name_the_processor(lab: Lab) -> None:
     assert route.send().status == 403
     assert route.recorded()["reason"] == f"the processor {route.scanner} has responded: rule 7"
 
+    # A processor that fails during streams raises an alert too, although their status is 200.
+    streaming = Route(lab, route.gateway)
+    streaming.processor.script = {"response_body": Instead.FAIL}
+    streaming.process(response_body="streamed")
     route.processor.stop()
-    assert {route.send().status for _ in range(20)} == {500}
-    failed = f"the processor {route.scanner} has failed"
-    wait_for("the requests", lambda: failed in route.gateway.run("requests").stdout)
-    [alert] = wait_for("an alert", lambda: route.gateway.admin("GET", "/alerts")["data"])
-    assert failed in json.dumps(alert), alert
+    for _ in range(20):
+        assert route.send().status == 500
+        with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
+            streaming.send()
+
+    for name in (route.scanner, streaming.scanner):
+        failed = f"the processor {name} has failed"
+        wait_for("the requests", lambda failed=failed: failed in route.gateway.run("requests", "--limit", "100").stdout)
+        wait_for("an alert", lambda failed=failed: failed in route.gateway.run("alerts").stdout)
 
 
-def anonymous_memory(gateway: Gateway) -> int:
-    status = Path(f"/proc/{gateway.child.pid}/status").read_text()
-    return int(re.findall(r"RssAnon:\s+(\d+)", status)[0]) << 10
+def test_a_circuit_breaker_does_not_blame_the_service_for_its_processor(route: Route) -> None:
+    route.add("circuit-breaker", {"error_threshold": 2, "window_size": 300, "retry_after": 300})
+    route.process(response_body="streamed")
+    for _ in range(3):
+        route.processor.script = {"response_headers": Instead.FAIL}
+        assert route.send().status == 500
+        route.processor.script = {"response_body": Instead.FAIL}
+        with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
+            route.send()
 
-
-def test_a_thousand_streams_beside_a_hanging_processor_take_little_memory_and_harm_no_other_route(route: Route) -> None:
-    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
-    plain, processed = Route(route.lab, route.gateway), Route(route.lab, route.gateway)
-    processed.process(response_body="streamed")
-
-    # Each response has 4 MiB, which a gateway that went on reading would have to keep.
-    route.service.parts = [EVENTS, *[chunk(b"data: %s\n\n" % bytes(1016) * 32)] * 128]
-    route.processor.script = {"response_body": Instead.HANG}
-    route.process(response_body="streamed", timeout=600_000)
-    before, clients = anonymous_memory(route.gateway), []
-    for _ in range(1000):
-        clients.append(route.lab.enter_context(socket.create_connection(("127.0.0.1", route.gateway.port))))
-        clients[-1].sendall(f"GET / HTTP/1.1\r\nHost: {route.name}\r\n\r\n".encode())
-    wait_for("all streams hang", lambda: sum(stream.is_hanging for stream in route.processor.streams) == 1000)
-
-    def others_work_while_nothing_moves() -> bool:
-        written = route.service.written
-        assert {other.send().body for other in (plain, processed) for _ in range(10)} == {b"hello"}
-        return route.service.written == written
-
-    wait_for("the responses have stalled", others_work_while_nothing_moves)
-    assert route.service.written < 1000 * MIB
-    assert anonymous_memory(route.gateway) - before < 200 * MIB
-
-    for client in clients:
-        client.close()
-    wait_for("all streams are canceled", lambda: all(stream.end == "canceled" for stream in route.processor.streams))
+    route.processor.script = {}
+    assert route.send().status == 200

@@ -11,7 +11,7 @@ from envoy.service.ext_proc.v3.external_processor_pb2 import CommonResponse
 from envoy_cases import ALL_MESSAGES, CASES, HEADERS, Case, Outcome
 from google.protobuf.json_format import MessageToDict
 from harness import free_port, wait_for
-from routes import Route
+from routes import ON_ALL_WORKERS, Route
 from servers import CHUNKED, END, EVENTS, Gate, Instead, Processor, Script, change, chunk, head, headers, headers_of, respond, whole
 
 SHOUT: Script = {"response_body": lambda message: change("response_body", body=message.body.upper())}
@@ -72,6 +72,7 @@ def test_a_new_path_keeps_the_route_and_stays_below_the_path_of_the_service(rout
     assert [received.line for received in route.service.received] == expected
 
 
+@ON_ALL_WORKERS
 def test_processors_get_requests_in_order_and_responses_in_reverse(route: Route) -> None:
     def signing(mark: bytes) -> Script:
         kinds = ("request_body", "response_body")
@@ -105,6 +106,7 @@ def test_continue_and_replace_skips_the_body(route: Route) -> None:
     assert route.processor.streams[0].kinds() == ["request_headers", "response_headers"]
 
 
+@ON_ALL_WORKERS
 def test_each_event_is_a_message_and_reaches_the_client_before_the_next(route: Route) -> None:
     gate = Gate()
     route.service.parts = [EVENTS + chunk(b"data: one\n\ndata: drop\n\ndata: t"), gate, chunk(b"wo\n\n") + END]
@@ -158,6 +160,7 @@ def test_a_request_with_upgrade_and_a_body_is_inspected(route: Route) -> None:
     assert route.send(b"text", {"Connection": "Upgrade", "Upgrade": "websocket"}).status == 403
 
 
+@ON_ALL_WORKERS
 def test_a_websocket_only_sends_its_handshake(route: Route) -> None:
     gate = Gate()
     route.service.parts = [b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", gate, b"\x81\x02hi"]

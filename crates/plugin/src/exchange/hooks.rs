@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use troop_http::{BodyError, Headers};
 
 use crate::inner::Responder;
+use crate::reply::FailureKind;
 use crate::{Exchange, Instance, Reply, panics};
 
 /// What plugins have set with [`Exchange::hooks`].
@@ -192,12 +193,14 @@ pub struct BodyAbort(Rc<OnceCell<AbortedByPlugin>>);
 pub struct AbortedByPlugin {
     pub plugin: &'static str,
     pub reason: String,
+    /// This is set if the plugin couldn't use a server. The request then counts as failed.
+    pub failure: Option<FailureKind>,
 }
 
 impl BodyAbort {
     /// Keeps the first reason for `GET /requests`, and returns the error for the body to end with.
-    pub fn abort(&self, plugin: &'static str, reason: String) -> BodyError {
-        let cause = self.0.get_or_init(|| AbortedByPlugin { plugin, reason });
+    pub fn abort(&self, cause: AbortedByPlugin) -> BodyError {
+        let cause = self.0.get_or_init(|| cause);
         std::io::Error::other(cause.clone()).into()
     }
 

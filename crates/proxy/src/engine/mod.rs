@@ -52,6 +52,7 @@ use troop_http::grpc::GrpcStatus;
 use troop_http::message::path_of;
 use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, Headers, LineText, Response, date};
+use troop_plugin::exchange::hooks::BodyAbort;
 use troop_plugin::exchange::{GatewayError, RequestId, ResponseSource};
 use troop_plugin::log_secrets::LogSecrets;
 use troop_plugin::reply::{ReplyBody, ServiceResponse, default_message};
@@ -551,6 +552,7 @@ impl RequestHandler for ProxyEngine {
         }
         if end == ExchangeEnd::UpstreamGone {
             x.upstream.has_aborted = true;
+            x.upstream.inconclusive |= BodyAbort::of(&x).is_some();
             // after 101, the connection ends when one side closes it
             if x.response.status != 101 {
                 self.options.aborted_responses.inc();

@@ -113,7 +113,10 @@ impl RequestRecorder {
             _ => limit.takes_error(outcome, now),
         };
         if is_due {
-            if outcome == RequestOutcome::Failed && end == ExchangeEnd::UpstreamGone {
+            if outcome == RequestOutcome::Failed
+                && end == ExchangeEnd::UpstreamGone
+                && BodyAbort::of(x).is_none()
+            {
                 tracing::warn!(
                     service = x
                         .service
@@ -190,7 +193,8 @@ impl RequestRecorder {
             outcome,
             status: counted_status(x),
             grpc_status: client_grpc_status(x).map(GrpcStatus::name),
-            failure: x.failure().filter(|_| x.failed_body_filter.is_none()),
+            failure: (x.failure().filter(|_| x.failed_body_filter.is_none()))
+                .or_else(|| BodyAbort::of(x)?.failure),
             reason,
             plugin: (x.error.as_ref().and_then(|error| error.plugin))
                 .or_else(|| Some(BodyAbort::of(x)?.plugin)),

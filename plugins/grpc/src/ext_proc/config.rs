@@ -2,18 +2,15 @@
 
 use std::time::Duration;
 
-use schema::{Field, FieldType, Record, Value};
+use schema::{Field, FieldType, Record};
 use serde::Deserialize;
 
 use super::protocol::ProtocolConfiguration;
 
-/// Envoy's other modes for bodies. They are rejected by name.
-const OTHER_MODES: [&str; 4] = [
-    "streamed",
-    "buffered_partial",
-    "full_duplex_streamed",
-    "grpc",
-];
+const REQUEST_MODES: &str = "expected none or buffered; the modes streamed, buffered_partial, \
+    full_duplex_streamed and grpc are not supported for requests";
+const RESPONSE_MODES: &str = "expected none, buffered or streamed; the modes buffered_partial, \
+    full_duplex_streamed and grpc are not supported";
 
 #[derive(Clone, Debug, Deserialize, Record)]
 pub struct Config {
@@ -29,13 +26,11 @@ pub struct Processor {
     #[field(names_entity("services"))]
     pub service: String,
     /// With `buffered`, the processor gets the whole body of the request in one message.
-    #[field(default = "none", check("request_body_mode", check_request_mode),
-        one_of(&["none", "buffered"]))]
+    #[field(default = "none", error(REQUEST_MODES), one_of(&["none", "buffered"]))]
     pub request_body: BodyMode,
     /// With `buffered`, the processor gets the whole body of the response in one message. With
     /// `streamed`, it gets each event or chunk as it arrives.
-    #[field(default = "none", check("response_body_mode", check_response_mode),
-        one_of(&["none", "buffered", "streamed"]))]
+    #[field(default = "none", error(RESPONSE_MODES), one_of(&["none", "buffered", "streamed"]))]
     pub response_body: BodyMode,
     /// How long to wait for the answer to each message, in milliseconds.
     #[field(default = 1000, between(1, 600_000))]
@@ -84,22 +79,4 @@ impl Processor {
             response_body_mode: self.response_body as i32,
         }
     }
-}
-
-fn check_request_mode(mode: &Value) -> Result<(), String> {
-    reject_modes(mode, &OTHER_MODES, "none or buffered")
-}
-
-fn check_response_mode(mode: &Value) -> Result<(), String> {
-    reject_modes(mode, &OTHER_MODES[1..], "none, buffered or streamed")
-}
-
-fn reject_modes(mode: &Value, unsupported: &[&str], supported: &str) -> Result<(), String> {
-    let mode = mode.as_str().unwrap_or_default().to_ascii_lowercase();
-    if unsupported.contains(&mode.as_str()) {
-        return Err(format!(
-            "Envoy's mode '{mode}' is not supported here; use {supported}"
-        ));
-    }
-    Ok(())
 }

@@ -47,10 +47,7 @@ impl ProcessorError {
     /// Whether `on_failure: continue` applies. It doesn't if the size of a body has caused the
     /// failure, or if the processor has tried to stop the request.
     pub(super) fn may_be_skipped(&self) -> bool {
-        !matches!(
-            self,
-            Self::InvalidResponse(_) | Self::BodyRefused | Self::NoMemory
-        )
+        self.kind().is_some() && !matches!(self, Self::InvalidResponse(_))
     }
 
     /// The reason for `GET /requests` and alerts.
@@ -58,19 +55,31 @@ impl ProcessorError {
         format!("the processor {processor} has failed: {self}")
     }
 
+    /// How the processor has failed. This is `None` if the size of a body is to blame instead.
+    pub(super) fn kind(&self) -> Option<FailureKind> {
+        Some(match self {
+            Self::NoService => FailureKind::NoTarget,
+            Self::Unreachable(error) => error.kind.unwrap_or(FailureKind::Closed),
+            Self::Timeout => FailureKind::ReadTimeout,
+            Self::Status(_) | Self::Aborted => FailureKind::Closed,
+            Self::Frame(_)
+            | Self::Undecodable(_)
+            | Self::WrongKind(_)
+            | Self::Unsolicited
+            | Self::Unsupported(_)
+            | Self::Invalid(_)
+            | Self::InvalidResponse(_) => FailureKind::Malformed,
+            Self::BodyRefused | Self::EventTooLarge | Self::NoMemory => return None,
+        })
+    }
+
     /// The statuses are Envoy's.
     pub(super) fn reply(&self, processor: &str, x: &mut Exchange) -> Reply {
-        let (reply, kind) = match self {
-            Self::Timeout => (
-                Reply::error(504, "An external processor is timing out"),
-                Some(FailureKind::ReadTimeout),
-            ),
-            Self::Unreachable(error) => (Reply::status(500), error.kind),
-            Self::Aborted => (Reply::status(500), Some(FailureKind::Closed)),
-            _ => (Reply::status(500), None),
+        let reply = match self {
+            Self::Timeout => Reply::error(504, "An external processor is timing out"),
+            _ => Reply::status(500),
         };
-
-        x.set_failure(kind);
+        x.set_failure(self.kind());
         reply.because(self.reason(processor))
     }
 }

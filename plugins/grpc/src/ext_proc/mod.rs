@@ -34,29 +34,31 @@
 //! # What a processor gets
 //! Each request opens one `Process` stream to each processor, which must answer every message.
 //!
-//! | Message | Contents |
-//! |---|---|
-//! | `request_headers` | `:method`, `:scheme`, `:authority`, the normalized `:path`, and the headers in lower case, with their values in `raw_value`. `X-Real-IP` and `X-Forwarded-*` are those that Troop sends to services. |
-//! | `request_body` | With `buffered`, the whole body. Troop reads it before it opens the stream. |
-//! | `response_headers` | `:status` and the headers |
-//! | `response_body` | With `buffered`, the whole body. With `streamed`, each event of a `text/event-stream`, or else each chunk. The last one has `end_of_stream`, and is empty if the end came later than the data. |
+//! - `request_headers` has `:method`, `:scheme`, `:authority`, the normalized `:path`, and the
+//!   headers. Names are in lower case, and values are in `raw_value`. `X-Real-IP` and
+//!   `X-Forwarded-*` are those that Troop sends to services.
+//! - `request_body` has the whole body, with `buffered`. Troop reads it before it opens the stream.
+//! - `response_headers` has `:status` and the headers.
+//! - `response_body` has the whole body, with `buffered`. With `streamed`, there is one message for
+//!   each event of a `text/event-stream`, or else for each chunk. The last one has `end_of_stream`,
+//!   and is empty if the end came later than the data.
 //!
 //! If there is no body, the headers have `end_of_stream`. Each message has `consumer`, `route` and
 //! `service` in `metadata_context.filter_metadata["troop"]`, as far as the request has them. A
 //! consumer has `id`, `username` and `custom_id`, and the others have `id` and `name`.
 //!
 //! Processors get the responses of services, functions and MCP listeners. They don't get the
-//! gateway's errors, or what other plugins respond with. A cache stores a response as the processors
-//! have left it, and serves that to all clients. Of a WebSocket, processors only get the handshake.
-//! Trailers pass them unseen.
+//! gateway's errors, or what other plugins respond with. A cache stores a response as the
+//! processors have left it, and serves that to all clients. Of a WebSocket, processors only get the
+//! handshake. Trailers pass them unseen.
 //!
 //! # What a processor can do
 //! - **Set and remove headers.** A new header replaces the old one, unless `append` is true. As in
 //!   Envoy, `append_action` has no effect. The value can be in `raw_value` or `value`.
 //! - **Change `:path` and `:status`.** The request keeps its route, even with `clear_route_cache`.
 //!   The route's `strip_path` and the service's path apply to the new path.
-//! - **Replace or clear a body.** Troop corrects `Content-Length`, and a streamed response has none.
-//!   An answer to headers needs `CONTINUE_AND_REPLACE` for this, and no body message follows it.
+//! - **Replace or clear a body.** Troop corrects `Content-Length`, and a streamed response has
+//!   none. An answer to headers needs `CONTINUE_AND_REPLACE` for this, and no body message follows.
 //! - **Respond itself,** with `immediate_response`. `troop requests` shows its `details`.
 //! - **End the stream** with the status `OK`. The request continues without the processor.
 //!
@@ -76,8 +78,8 @@
 //! a firewall, as a client may be able to make it time out. A failure or an `immediate_response`
 //! during a streamed body always aborts the response.
 //!
-//! `timeout` replaces the service's `read_timeout` and `write_timeout`, and also limits each attempt
-//! to connect. Including retries, a message takes at most twice that time.
+//! `timeout` replaces the service's `read_timeout` and `write_timeout`, and also limits each
+//! attempt to connect. Including retries, a message takes at most twice that time.
 //!
 //! A body or an event can have 8 MiB, and counts toward the
 //! [memory for bodies](../reference/limits.md#memory-for-bodies). Most gRPC servers only accept
@@ -86,7 +88,8 @@
 //! from requests.
 //!
 //! # Scope
-//! Global, service, route, consumer or consumer group.
+//! Global, service, route, consumer or consumer group. Only the most specific configuration runs,
+//! so that of a route must also list the processors of a global one.
 //!
 //! # Responses
 //! Bodies that a processor should get, but can't, are also rejected with `on_failure: continue`.
@@ -95,7 +98,7 @@
 //! |---|---|
 //! | 413 | The request's body is too large for Troop or for the processor |
 //! | 415 | The request's body is compressed, or has a charset such as UTF-16 |
-//! | 500 | The processor is unreachable, ends its stream with an error, or gives an invalid answer |
+//! | 500 | The processor is unreachable, returns an error, or gives an invalid answer |
 //! | 502 | The response is compressed, too large, or an event stream in the mode `buffered` |
 //! | 504 | The processor doesn't answer in time |
 

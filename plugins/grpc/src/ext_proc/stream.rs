@@ -209,7 +209,7 @@ impl ProcessorStream {
     }
 
     /// Tells the processor that no more messages follow. The request doesn't wait for the
-    /// processor's status, but health checks need it, and servers log a canceled stream as an error.
+    /// processor's status, but health checks need it. Servers also log canceled streams as errors.
     pub fn close(mut self) {
         self.outbox.is_closed.set(true);
         self.restart_deadline();

@@ -5,7 +5,8 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use troop_http::{Body, BodyError, BodySource, Headers};
 use troop_plugin::exchange::RequestId;
-use troop_plugin::exchange::hooks::BodyAbort;
+use troop_plugin::exchange::hooks::{AbortedByPlugin, BodyAbort};
+use troop_plugin::reply::FailureKind;
 use troop_plugin::{Exchange, Plugin};
 
 use super::answer::Answer;
@@ -92,18 +93,18 @@ impl StreamedBody {
                 self.stream = None;
                 Stage::Ready(sent)
             }
-            Ok(Answer::Respond(own)) => self.abort(responded(&self.processor, &own.details)),
+            Ok(Answer::Respond(own)) => self.abort(responded(&self.processor, &own.details), None),
             Err(error) => self.fail(&error),
         };
         Poll::Ready(())
     }
 
     fn fail(&mut self, error: &ProcessorError) -> Stage {
-        self.abort(error.reason(&self.processor))
+        self.abort(error.reason(&self.processor), error.kind())
     }
 
     /// The client already has the headers, so only an abort tells it that something is missing.
-    fn abort(&mut self, reason: String) -> Stage {
+    fn abort(&mut self, reason: String, failure: Option<FailureKind>) -> Stage {
         self.stream = None;
         let request_id = self.request_id.as_str();
         tracing::warn!(
@@ -112,7 +113,11 @@ impl StreamedBody {
             reason,
             "response aborted"
         );
-        Stage::Failed(self.abort.abort(ExtProc::NAME, reason))
+        Stage::Failed(self.abort.abort(AbortedByPlugin {
+            plugin: ExtProc::NAME,
+            reason,
+            failure,
+        }))
     }
 }
 

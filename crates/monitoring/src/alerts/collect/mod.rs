@@ -9,6 +9,7 @@ pub mod misrouted;
 pub mod onset;
 pub mod overload;
 pub mod pause;
+pub mod plugin_failures;
 pub mod recovery;
 pub mod remote;
 pub mod report;
@@ -60,6 +61,7 @@ pub fn queries(table: &mut EndpointTable) {
     table.answer::<onset::OnsetQuery>();
     table.answer::<pause::PauseQuery>();
     table.answer::<callers::CallerQuery>();
+    table.answer::<plugin_failures::PluginFailureQuery>();
     table.answer::<controller::ControllerQuery>();
     table.answer::<remote::EditQuery>();
     table.answer::<misrouted::StrayQuery>();

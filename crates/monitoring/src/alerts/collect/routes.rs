@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use schema::EntityType;
 use troop_admin_core::all_nodes::NodeLabel;
 use troop_admin_core::context::AdminContext;
@@ -15,7 +15,7 @@ use troop_runtime::services::traffic;
 use troop_runtime::services::traffic::counts::TrafficCounts;
 use troop_runtime::services::traffic::series::RESOLUTIONS;
 
-use super::{at_present, callers, changes, misrouted, onset, pause, recovery};
+use super::{at_present, callers, changes, misrouted, onset, pause, plugin_failures, recovery};
 use crate::alerts::alert::{Alert, AlertList};
 use crate::alerts::cause::ranking::Evidence;
 use crate::alerts::cause::routing::RoutingChanges;
@@ -33,8 +33,29 @@ pub async fn unusual_requests(context: &Arc<AdminContext>, round: &AlertRound) -
     find_causes(context, &round.catalog, &mut unusual).await;
     unusual.retain(|route| !route.is_unconfirmed);
     recovery::mark(context, &round.catalog, &mut unusual).await;
-    let totals = totals(context, &unusual).await;
-    requests::alerts(unusual, &totals, &at_present(round))
+
+    let failing = unusual
+        .iter()
+        .filter(|route| route.rule == AlertRule::Failures);
+    let failing = failing.map(|route| route.row.id).collect();
+    let (totals, of_plugins) = join(
+        totals(context, &unusual),
+        plugin_failures::of_routes(context, failing),
+    )
+    .await;
+
+    let mut alerts = requests::alerts(unusual, &totals, &at_present(round));
+    for alert in alerts
+        .iter_mut()
+        .filter(|it| it.rule == AlertRule::Failures)
+    {
+        let route = uuid(&alert.entity.id);
+        let found = of_plugins.iter().find(|(id, _)| Some(*id) == route);
+        if let (Some(detail), Some((_, reason))) = (&mut alert.detail, found) {
+            *detail = format!("{detail}; {reason}");
+        }
+    }
+    alerts
 }
 
 /// Sets `since` and the changes of the alerts. That confirms lockouts.
