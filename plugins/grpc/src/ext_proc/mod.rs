@@ -31,6 +31,17 @@
 //! after authentication and rate limits, and before transformers, caches, `ai-proxy` and
 //! `ai-mcp-proxy`.
 //!
+//! # Options of a processor
+//! Up to four processors get requests in their order, and responses in the reverse order.
+//!
+//! | Option | Default | Meaning |
+//! |---|---|---|
+//! | `service` | | The name or ID of its service |
+//! | `request_body` | `none` | Whether it gets the request's body: `none` or `buffered` |
+//! | `response_body` | `none` | The same for the response: `none`, `buffered` or `streamed` |
+//! | `timeout` | `1000` | How long to wait for each answer, in milliseconds |
+//! | `on_failure` | `reject` | What happens to a request if it fails: `reject` or `continue` |
+//!
 //! # What a processor gets
 //! Each request opens one `Process` stream to each processor, which must answer every message.
 //!
