@@ -14,6 +14,8 @@
 //!
 //! ```yaml
 //! services:
+//! - name: demo
+//!   url: http://127.0.0.1:8007
 //! - name: guardrail
 //!   url: grpc://127.0.0.1:50052
 //! plugins:
