@@ -33,6 +33,7 @@ pub mod response_headers;
 mod response_phase;
 mod sampler;
 mod send;
+mod service_calls;
 mod traffic;
 mod usage;
 
@@ -52,6 +53,7 @@ use troop_http::grpc::GrpcStatus;
 use troop_http::message::path_of;
 use troop_http::path::{Ambiguity, normalize};
 use troop_http::{Body, Headers, LineText, Response, date};
+use troop_plugin::exchange::hooks::BodyAbort;
 use troop_plugin::exchange::{GatewayError, RequestId, ResponseSource};
 use troop_plugin::log_secrets::LogSecrets;
 use troop_plugin::reply::{ReplyBody, ServiceResponse, default_message};
@@ -263,7 +265,11 @@ impl ProxyEngine {
         }
         self.access(x, entry, Entrant::Client).await?;
         if let Some(responder) = access::responder(x) {
-            access::respond(x, responder).await?;
+            if entry.plan.buffers_responses {
+                out_of_line(|| self.respond_and_stream(x, responder)).await?;
+            } else {
+                access::respond(x, responder).await?;
+            }
         }
 
         let Some(service) = &entry.service else {
@@ -547,6 +553,7 @@ impl RequestHandler for ProxyEngine {
         }
         if end == ExchangeEnd::UpstreamGone {
             x.upstream.has_aborted = true;
+            x.upstream.inconclusive |= BodyAbort::of(&x).is_some();
             // after 101, the connection ends when one side closes it
             if x.response.status != 101 {
                 self.options.aborted_responses.inc();
