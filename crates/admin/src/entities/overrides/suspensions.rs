@@ -3,13 +3,13 @@
 use std::slice;
 use std::sync::Arc;
 
+use actix_web::http::Method;
 use schema::{EntityType, Object};
 use serde_json::{Value, json};
 use troop_admin_core::request::AdminRequest;
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, MethodHandler, handler};
 use troop_catalog::{Change, RowKey};
-use troop_http::Method;
 use troop_model::Consumer;
 use troop_model::reserved_tags::{self, SUSPENDED, SUSPENSION_MESSAGE};
 
