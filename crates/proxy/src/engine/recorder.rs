@@ -350,7 +350,6 @@ fn millis(from: Instant, to: Instant) -> u64 {
 mod tests {
     use troop_http::{HttpError, Request};
     use troop_plugin::Reply;
-    use troop_plugin::exchange::hooks::BodyAbort;
     use troop_plugin::exchange::{Attempt, GatewayError};
     use troop_plugin::testing::exchange;
     use troop_runtime::services::recent_requests::{FailureKind, RequestFilter};
