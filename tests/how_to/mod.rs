@@ -55,15 +55,6 @@ mod long {
 
     #[test]
     #[ignore = "takes minutes, needs all-tools"]
-    fn envoy_does_what_the_tests_of_ext_proc_say_of_it() {
-        run_script(
-            "tests/how_to/install-ext-proc.sh && . tests/tools/environment.sh && \
-            ENVOY=$TOOLS/ext-proc/envoy/bin/envoy tests/stock/run.sh ext_proc long_envoy.py",
-        );
-    }
-
-    #[test]
-    #[ignore = "takes minutes, needs all-tools"]
     fn ext_proc_works_with_many_streams_and_on_both_kinds_of_workers() {
         run_script(
             "ulimit -S -n 8192 && tests/stock/run.sh ext_proc long_streams.py --capture=no && \

@@ -15,8 +15,8 @@ from pathlib import Path
 LOCAL = {"DecoratorMessage", "SupervisedNode"}
 # Parts of a plugin's configuration, which are only encoded for the Admin API or for clients.
 LOCAL |= {"AclAttribute", "LimitConfig", "LimitIdentifier", "Pinning", "ProxyMode", "ToolAnnotations"}
-# An entry of a response of the Admin API.
-LOCAL |= {"ExpiredKey"}
+# Entries of responses of the Admin API.
+LOCAL |= {"ExpiredKey", "ModelUsageCounts"}
 # Tests, and crates that declare no formats.
 SKIPPED = re.compile(r"[/_]test(s|ing)?[/_.]|^crates/(http|schema)")
 ITEM = re.compile(
@@ -105,7 +105,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
     # what a member responds for its followers
     queries += ["FollowerResponses", "NodeVerdicts"]
     roots = {
-        f"cluster.{versions.protocol}": [*queries, *kinds, *commands, "ChangeOrigin", "Imprint"],
+        f"cluster.{versions.protocol}": [*queries, *kinds, *commands, "ChangeOrigin", "Imprint", "LedgerRequest", "LedgerResponse"],
         f"postgres.{migration}": [
             *channels,
             "DatabaseCommand",
@@ -117,7 +117,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
             "OriginNotes",
         ],
         f"store.{versions.store}": ["Position", "ChangeHeader", "ChangeOrigin", "RunningTtls", "NodeCommand"],
-        f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "KnownCounts", "ProviderData", "LoggedCommands", "SavedModelUsage"],
+        f"cache.{versions.cache}": ["AlertList", "Imprint", "SavedCount", "KnownCounts", "ProviderData", "LoggedCommands", "SavedModelUsage", "UnsentCost"],
         f"followers.{versions.followers}": [
             *("FollowerGreeting", "MemberGreeting", "CopyNote"),
             *("Difference", "PageHead", "ChangesRequest", "ChangesHead"),
@@ -126,6 +126,7 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
         # they have no place for a version, so they can only be extended
         "cookies-and-redis.1": [*cookies, "StoredHead"],
         "mcp-login.1": logins,
+        "usage-backup.1": ["BackupPage", "BackupPosition"],
         "sign-in.1": ["ProviderSession"],
         "upgrade.1": ["UpgradeOffer", "SuccessorReply", "DataReleased", "LimitCounts", *states],
     }

@@ -1,4 +1,4 @@
-"""Runs the processor of envoy_cases.py behind a real Envoy. `./test long ext_proc` installs that, and runs this file."""
+"""Runs the processor of envoy_cases.py behind a real Envoy. `ENVOY` names its program."""
 
 import json
 import os

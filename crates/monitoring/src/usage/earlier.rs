@@ -40,6 +40,8 @@ pub(super) fn endpoints(table: &mut EndpointTable) {
 pub struct SavedModelUsage {
     /// When counting began, as a Unix time in seconds.
     since: u64,
+    /// When series were last dropped for lack of memory, likewise.
+    dropped_at: u64,
     series: Vec<SavedUsageSeries>,
 }
 

@@ -333,8 +333,8 @@ struct FlushUsage;
 
 impl NodeQuery for FlushUsage {
     const NAME: &'static str = "flush usage";
-    const REACHES_DATABASE_NODES: bool = true;
     type Response = Option<u64>;
+    const REACHES_DATABASE_NODES: bool = true;
 
     fn reaches_followers(&self) -> bool {
         true

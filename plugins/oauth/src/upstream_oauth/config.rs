@@ -30,7 +30,7 @@ pub struct Config {
 pub struct ClientOptions {
     /// How the gateway authenticates with `client_id` and `client_secret`.
     #[field(default = "client_secret_post")]
-    pub auth_method: AuthMethod,
+    pub auth_method: TokenAuthMethod,
     /// The algorithm of `client_secret_jwt`.
     #[field(default = "HS512", one_of(&["HS512", "HS256"]))]
     pub client_secret_jwt_alg: String,
@@ -154,9 +154,9 @@ const ERROR_TEMPLATE: &str = r#"{ "code": "{{status}}", "message": "{{message}}"
 /// The ways to authenticate that this plugin has.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(transparent)]
-pub struct AuthMethod(pub ClientAuthentication);
+pub struct TokenAuthMethod(pub ClientAuthentication);
 
-impl FieldType for AuthMethod {
+impl FieldType for TokenAuthMethod {
     fn field() -> Field {
         String::field().one_of(&[
             "client_secret_post",
