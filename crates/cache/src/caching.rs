@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use troop_http::{Body, Headers, Method, Need, Response, grpc};
 use troop_plugin::exchange::ResponseSource;
+use troop_plugin::exchange::hooks::ResponseProcessing;
 use troop_plugin::{Env, Exchange, PhaseResult, Reply, RequestState};
 use troop_runtime::services::connection_login::ConnectionLogin;
 use troop_runtime::services::counters::Moment;
@@ -554,6 +555,9 @@ impl ResponseCaching {
         }
         // nothing in the request says which user the response is for
         if x.find_shared::<ConnectionLogin>().is_some() {
+            return None;
+        }
+        if (x.find_shared::<ResponseProcessing>()).is_some_and(|it| it.is_incomplete) {
             return None;
         }
         if conditional::is_result_of_condition(response.status)

@@ -17,6 +17,7 @@ use troop_http::message::path_of;
 use troop_http::query;
 use troop_http::syntax::{same, same_variable};
 use troop_plugin::Exchange;
+use troop_plugin::exchange::hooks::ResponseProcessing;
 
 use crate::{CacheKey, identifying_headers};
 use troop_kit::media_type::all_charsets;
@@ -87,6 +88,9 @@ impl KeyOptions {
                 out.extend_from_slice(id.hyphenated().encode_lower(&mut [0; 36]).as_bytes());
             }
             out.push(b' ');
+        }
+        if let Some(processing) = x.find_shared::<ResponseProcessing>() {
+            end_line(&mut out, processing.recipe.as_bytes());
         }
         // Not the port: nodes behind a load balancer may have different ones, and a key purges the
         // response at all of them.

@@ -98,6 +98,7 @@ def test_no_size_or_encoding_of_a_request_gets_around_a_processor(route: Route) 
     assert route.send(iter([bytes(8 * MIB), b"x"])).status == 413
     assert route.send(gzip.compress(b"text"), {"Content-Encoding": "gzip"}).status == 415
     assert route.send(b"\x01\0\0\0\0", {"Grpc-Encoding": "gzip"}).status == 415
+    assert route.send(b"AAAAAAA=", {"Content-Type": "application/grpc-web-text"}).status == 415
     assert route.send("text".encode("utf-16"), {"Content-Type": "text/plain; charset=utf-16"}).status == 415
     assert route.service.received == []
 
@@ -110,6 +111,33 @@ def test_a_body_over_the_processors_own_limit_does_not_get_around_it(route: Rout
     assert (route.send(bytes(2 * MIB)).status, route.service.received) == (413, [])
     route.service.parts = [whole(bytes(2 * MIB))]
     assert route.send().status == 500
+
+
+def test_bodies_over_that_limit_do_not_make_the_processor_unhealthy(route: Route) -> None:
+    processor, pool = Processor(route.lab, max_message=MIB), f"/upstreams/{route.name}"
+    route.gateway.admin("PUT", pool, {"healthchecks": {"passive": {"unhealthy": {"http_failures": 1}}}})
+    route.gateway.admin("POST", f"{pool}/targets", {"target": f"127.0.0.1:{processor.port}"})
+    route.process(service=route.publish(80, host=route.name), request_body="buffered")
+    assert [route.send(bytes(size)).status for size in (2 * MIB, 2 * MIB, 2 * MIB, 1)] == [413, 413, 413, 200]
+
+
+def test_a_cache_serves_no_response_that_the_processor_has_not_seen(route: Route) -> None:
+    route.service.parts = [whole(b"hello", "Content-Type: text/plain")]
+    route.add("proxy-cache", {"strategy": "memory"})
+    assert [route.send().headers["X-Cache-Status"] for _ in range(2)] == ["Miss", "Hit"]
+
+    route.processor.script = {"response_body": Instead.FAIL}
+    route.process(**INSPECTING)
+    assert route.send().headers["X-Cache-Status"] != "Hit"
+
+    route.processor.script = {"response_body": change("response_body", body=b"masked")}
+    assert [route.send().body for _ in range(2)] == [b"masked"] * 2
+
+
+def test_a_response_in_utf_16_does_not_get_around_a_processor(route: Route) -> None:
+    route.service.parts = [whole("hello".encode("utf-16"), "Content-Type: text/plain; charset=utf-16")]
+    route.process(**INSPECTING)
+    assert route.send().status == 502
 
 
 def test_messages_count_toward_the_memory_for_bodies(lab: Lab) -> None:

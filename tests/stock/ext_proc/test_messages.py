@@ -187,7 +187,7 @@ def test_grpc_calls_keep_their_status_and_trailers(route: Route, mode: str) -> N
     route.lab.callback(server.stop, None)
     route.gateway.admin("PATCH", f"/services/{route.name}", {"protocol": "grpc", "port": port})
     route.gateway.admin("PATCH", f"/routes/{route.name}", {"protocols": ["grpc"], "strip_path": False})
-    denied = respond(403, grpc_status={"status": 9})
+    denied = respond(200 if mode == "buffered" else 403, b"no cards", grpc_status={"status": 9})
     route.processor.script = SHOUT | {"request_body": lambda it: denied if b"bad" in it.body else change("request_body")}
     route.process(request_body="buffered", response_body=mode)
 
@@ -195,7 +195,8 @@ def test_grpc_calls_keep_their_status_and_trailers(route: Route, mode: str) -> N
         say = channel.unary_unary("/Echo/Say")
         answer, call = say.with_call(b"hi", timeout=60)
         assert (answer, dict(call.trailing_metadata())) == (b"hi" if mode == "none" else b"HI", {"x-checksum": "1"})
-        assert say.future(b"bad", timeout=60).code() == grpc.StatusCode.FAILED_PRECONDITION
+        refused = say.future(b"bad", timeout=60)
+        assert (refused.code(), refused.details()) == (grpc.StatusCode.FAILED_PRECONDITION, "no cards")
 
 
 @pytest.mark.parametrize("mode", ["buffered", "streamed"])
@@ -232,3 +233,12 @@ def test_the_rules_for_mcp_see_the_changed_call(route: Route) -> None:
     route.process(request_body="buffered")
     assert "error" in route.send(call, MCP).json()
     assert route.service.received == []
+
+
+@pytest.mark.parametrize("body", [b"no cards", b'{"jsonrpc": "2.0", "id": 1, "error": {"code": -32001, "message": "no cards"}}'])
+def test_an_mcp_client_gets_the_reason_of_a_processor(route: Route, body: bytes) -> None:
+    route.processor.script = {"request_body": respond(403, body)}
+    route.add("ai-mcp-proxy", {"mode": "passthrough-listener"})
+    route.process(request_body="buffered")
+    call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "search"}}
+    assert route.send(call, MCP).json()["error"]["message"] == "no cards"

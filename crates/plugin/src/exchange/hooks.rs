@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -181,6 +182,15 @@ impl UpstreamOutcome {
 /// [`Exchange::find_shared`].
 #[derive(Default)]
 pub struct BufferedTrailers(pub Headers);
+
+/// What a response passes through before a cache stores it, in [`Exchange::shared`].
+#[derive(Default)]
+pub struct ResponseProcessing {
+    /// It is part of cache keys, so a response that wasn't processed like this isn't served.
+    pub recipe: Arc<str>,
+    /// Whether a part was left out for this response, which then isn't stored.
+    pub is_incomplete: bool,
+}
 
 /// Lets a plugin that wraps a response's body say why it has aborted it. A body can't reach its
 /// exchange, so it keeps a clone of this value from [`Exchange::shared`].

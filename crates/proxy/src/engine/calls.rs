@@ -18,6 +18,7 @@ use troop_snapshot::{AddressSelection, SelectedAddress};
 use crate::client::UpstreamError;
 use crate::client::http2::stream::CallOptions;
 use crate::engine::ProxyEngine;
+use crate::engine::service_calls::IsServiceCall;
 
 /// Size of the flag and the length before each message, in bytes.
 const PREFIX: usize = 5;
@@ -224,6 +225,9 @@ pub(super) fn report_end(x: &mut Exchange) {
         x.upstream.has_aborted |= matches!(end, CallEnd::Broken);
         // clients must not make a target unhealthy with short deadlines
         x.upstream.inconclusive |= is_overdue || matches!(end, CallEnd::Stopped(_));
+        // Nor with a body that is too large for the server that a plugin passes it to.
+        x.upstream.inconclusive |= matches!(end, CallEnd::Status(GrpcStatus::ResourceExhausted))
+            && x.find_shared::<IsServiceCall>().is_some();
         if !x.upstream.inconclusive {
             let health = HealthReport::Status(end.status().http_status());
             let began = clock::now() - response.latency;

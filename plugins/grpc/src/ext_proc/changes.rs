@@ -1,14 +1,19 @@
 //! Applies a processor's changes to a request or a response.
 
 use troop_http::buffers::Reservation;
+use troop_http::grpc::GrpcStatus;
 use troop_http::{Headers, HopByHop, Method, grpc};
 use troop_kit::form;
 use troop_kit::transform::headers::{is_framing, remove_other_spellings};
 use troop_plugin::forwarded::{is_forwarded, is_identity};
+use troop_plugin::reply::ReplyBody;
 use troop_plugin::{Exchange, Reply};
 use troop_runtime::services::printable::one_line;
 
 use super::answer::{Changes, HeaderChanges, OwnResponse};
+
+/// Clients of gRPC only accept 8 KiB of headers, and percent-encoding can triple a message.
+const MAX_GRPC_MESSAGE: usize = 2_000;
 
 /// `target` is the path and query that processors are shown. It changes with the request's.
 pub fn change_request(x: &mut Exchange, changes: Changes, target: &mut String) {
@@ -58,14 +63,19 @@ pub fn reply(own: OwnResponse, processor: &str, x: &Exchange) -> Reply {
     let mut reply = if own.body.is_empty() {
         Reply::empty(own.status)
     } else {
-        Reply::bytes(own.status, "text/plain", own.body)
+        Reply::bytes(own.status, "text/plain", own.body.clone())
     };
     change_headers(&mut reply.headers, &own.headers, is_protected);
 
-    if let Some(status) = own.grpc_status
-        && grpc::is_grpc(&x.request.headers)
-    {
-        reply.headers.set("grpc-status", status.to_string());
+    // An error of gRPC has no body, so that becomes its message.
+    if grpc::is_grpc(&x.request.headers) && (own.grpc_status.is_some() || own.status >= 300) {
+        if let Some(code) = own.grpc_status {
+            reply.headers.set("grpc-status", code.to_string());
+        }
+        let status = GrpcStatus::of(&reply.headers).unwrap_or(GrpcStatus::from_http(own.status));
+        let message = String::from_utf8_lossy(&own.body[..own.body.len().min(MAX_GRPC_MESSAGE)]);
+        status.write(&message, &mut reply.headers);
+        reply.body = ReplyBody::Default;
     }
     reply.because(responded(processor, &own.details))
 }

@@ -50,7 +50,8 @@
 //! - `request_headers` has `:method`, `:scheme`, `:authority`, the normalized `:path`, and the
 //!   headers. Names are in lower case, and values are in `raw_value`. `X-Real-IP` and
 //!   `X-Forwarded-*` are those that Troop sends to services.
-//! - `request_body` has the whole body, with `buffered`. Troop reads it before it opens the stream.
+//! - `request_body` has the whole body, with `buffered`. Troop reads it before it opens the stream,
+//!   so this doesn't suit gRPC calls whose clients keep sending.
 //! - `response_headers` has `:status` and the headers.
 //! - `response_body` has the whole body, with `buffered`. With `streamed`, there is one message for
 //!   each event of a `text/event-stream`, or else for each chunk. The last one has `end_of_stream`,
@@ -62,8 +63,9 @@
 //!
 //! Processors get the responses of services, functions and MCP listeners. They don't get the
 //! gateway's errors, or what other plugins respond with. A cache stores a response as the
-//! processors have left it, and serves that to all clients. Of a WebSocket, processors only get the
-//! handshake. Trailers pass them unseen.
+//! processors have left it, and serves that to all clients. It doesn't store one for which a
+//! processor was skipped, or serve one from before the processors were added. Of a WebSocket,
+//! processors only get the handshake. Trailers pass them unseen.
 //!
 //! # What a processor can do
 //! - **Set and remove headers.** A new header replaces the old one, unless `append` is true. As in
@@ -110,9 +112,9 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 413 | The request's body is too large for Troop or for the processor |
-//! | 415 | The request's body is compressed, or has a charset such as UTF-16 |
+//! | 415 | The request's body is compressed or `grpc-web-text`, or has a charset such as UTF-16 |
 //! | 500 | The processor is unreachable, returns an error, or gives an invalid answer |
-//! | 502 | The response is compressed, too large, or an event stream in the mode `buffered` |
+//! | 502 | The response is compressed, in UTF-16, over 8 MiB, or events in the mode `buffered` |
 //! | 504 | The processor doesn't answer in time |
 
 pub mod answer;
@@ -133,6 +135,7 @@ use std::sync::Arc;
 use schema::{Object, Violations};
 use troop_kit::gzip;
 use troop_kit::request_variables::routed_uri;
+use troop_plugin::exchange::hooks::ResponseProcessing;
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, PluginProperties, RequestState};
 
@@ -144,6 +147,8 @@ const MAX_BODY: usize = 8 << 20;
 
 pub struct ExtProc {
     processors: Vec<Arc<Processor>>,
+    /// See [`ResponseProcessing::recipe`].
+    recipe: Arc<str>,
     /// The streams of the processors that wait for the response, in the order of the request.
     streams: RequestState<Vec<ProcessorStream>>,
 }
@@ -166,13 +171,18 @@ impl Plugin for ExtProc {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+        let each = config.processors.iter();
+        let recipe = each.map(|it| format!("{:?} {};", it.service, it.response_body as u8));
         Ok(Self {
+            recipe: String::from_iter(recipe).into(),
             processors: config.processors.into_iter().map(Arc::new).collect(),
             streams: RequestState::new(env.id),
         })
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        x.shared::<ResponseProcessing>().recipe = Arc::clone(&self.recipe);
+
         let (metadata, mut target) = (messages::metadata(x), routed_uri(x));
         let mut streams = Vec::with_capacity(self.processors.len());
         let mut result = Ok(());

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use troop_http::{Body, BodyError, Headers};
 use troop_kit::form;
 use troop_kit::media_type::{self, MediaType};
-use troop_plugin::exchange::hooks::BodyAbort;
+use troop_plugin::exchange::hooks::{BodyAbort, ResponseProcessing};
 use troop_plugin::{Exchange, PhaseResult, Plugin, Reply};
 
 use super::answer::{Answer, Changes};
@@ -58,6 +58,7 @@ pub async fn process_request(
 pub async fn process_response(stream: ProcessorStream, x: &mut Exchange) -> PhaseResult {
     // These describe the body as it is, whatever the processor makes of the headers.
     let is_compressed = is_compressed(&x.response.headers);
+    let keeps_ascii = media_type::all_charsets(&x.response.headers, media_type::keeps_ascii);
     let is_event_stream = MediaType::of(&x.response.headers).is_some_and(|it| it.is_event_stream());
 
     let Some((stream, changes)) = ask(stream, messages::response_headers(x), x).await? else {
@@ -75,6 +76,7 @@ pub async fn process_response(stream: ProcessorStream, x: &mut Exchange) -> Phas
         _ if skips_body => stream.close(),
         BodyMode::None => stream.close(),
         _ if is_compressed => return Err(uninspectable(&processor, "it is compressed")),
+        _ if !keeps_ascii => return Err(uninspectable(&processor, "its charset hides its text")),
         BodyMode::Streamed => StreamedBody::install(x, stream, is_event_stream),
         BodyMode::Buffered if is_event_stream => {
             let why = "it is an event stream, which needs response_body: streamed";
@@ -157,6 +159,7 @@ fn after_failure(processor: &Processor, error: &ProcessorError, x: &mut Exchange
     );
 
     if continues {
+        x.shared::<ResponseProcessing>().is_incomplete = true;
         return Ok(());
     }
     Err(error.reply(&processor.service, x))
@@ -166,7 +169,7 @@ fn after_failure(processor: &Processor, error: &ProcessorError, x: &mut Exchange
 async fn read_request(x: &mut Exchange) -> Result<Bytes, Reply> {
     let headers = &x.request.headers;
     if !x.request.body.is_empty() {
-        if is_compressed(headers) {
+        if is_compressed(headers) || is_base64(headers) {
             return Err(Reply::error(415, form::ENCODED));
         }
         // With a charset such as UTF-16, the service would read other text than the processor.
@@ -187,6 +190,15 @@ async fn read_request(x: &mut Exchange) -> Result<Bytes, Reply> {
 fn is_compressed(headers: &Headers) -> bool {
     let mut of_messages = headers.get_all("grpc-encoding");
     form::is_encoded(headers) || of_messages.any(|coding| coding != b"identity")
+}
+
+/// Whether `grpc-web` would decode the body after the processor has seen it.
+fn is_base64(headers: &Headers) -> bool {
+    let mut types = headers.get_all("content-type");
+    types.any(|it| {
+        it.to_ascii_lowercase()
+            .starts_with(b"application/grpc-web-text")
+    })
 }
 
 /// The reply in place of a response that the processor must see, but can't.

@@ -36,10 +36,22 @@ pub fn error_text(x: &Exchange) -> String {
         &x.response.body,
     ) {
         (Some(ReplyBody::Message(message)), _) => Some(message.clone()),
-        (_, Body::Bytes(body)) => json::parse(body).ok().and_then(|body| {
-            let message = body.get("message").or(body.get("error_description"))?;
-            message.as_str().map(str::to_owned)
-        }),
+        (_, Body::Bytes(body)) => match json::parse(body) {
+            Ok(body) => {
+                let error = body
+                    .get("error")
+                    .filter(|it| it.is_object())
+                    .unwrap_or(&body);
+                let message = error.get("message").or(error.get("error_description"));
+                message.and_then(|it| it.as_str()).map(str::to_owned)
+            }
+            Err(_) => {
+                let is_text = x.response.headers.get("content-type") == Some(b"text/plain");
+                let text = std::str::from_utf8(body).ok();
+                text.filter(|it| is_text && !it.is_empty())
+                    .map(str::to_owned)
+            }
+        },
         _ => None,
     };
     text.unwrap_or_else(|| default_message(x.original_status()))
