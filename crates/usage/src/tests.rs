@@ -256,7 +256,9 @@ fn a_changed_segment_with_a_valid_checksum_never_causes_a_panic() {
 }
 
 /// Format 1 must stay readable. This segment has a value in each field.
-const STORED_SEGMENT: &str = "FIXTURE";
+const STORED_SEGMENT: &str = "\
+    AQFhCQEBA3BybwEBAW4BAQEBbgIBAXQBAXABbQIACwEBdQEACgMEAQUGBwgAAAAAAADgPwEBYwEBdQEACgMEAQUGBw\
+    gAAAAAAADgPwIAwAACAQEBdQEACgMEAQUGBwgAAAAAAADgPwMBAXUBAAoDBAEFBgcIAAAAAAAA4D/LsCHMfAg5XQ==";
 
 #[test]
 fn a_stored_segment_stays_readable() {

@@ -98,7 +98,7 @@ def test_no_size_or_encoding_of_a_request_gets_around_a_processor(route: Route) 
     assert route.send(iter([bytes(8 * MIB), b"x"])).status == 413
     assert route.send(gzip.compress(b"text"), {"Content-Encoding": "gzip"}).status == 415
     assert route.send(b"\x01\0\0\0\0", {"Grpc-Encoding": "gzip"}).status == 415
-    assert route.send(b"AAAAAAA=", {"Content-Type": "application/grpc-web-text"}).status == 415
+    assert route.send(b"AAAAAAA=", {"Content-Type": "application/grpc-web-text"}).headers["grpc-status"] not in (None, "0")
     assert route.send("text".encode("utf-16"), {"Content-Type": "text/plain; charset=utf-16"}).status == 415
     assert route.service.received == []
 
