@@ -199,6 +199,7 @@ fn a_restart_and_an_upgrade_without_redis_renew_no_quota_and_lose_no_cost() {
         node.metric("troop_redis_connected") == 0.0
     });
     assert_eq!(limit(&node.proxy.get("/")), (200, Some("3")));
+    assert!(node.run(&["stop"]).success);
     node = node.restart();
     assert_eq!(limit(&node.proxy.get("/")), (200, Some("2")));
     let upgrade = node.run(&["upgrade"]);

@@ -131,9 +131,13 @@ fn a_node_writes_the_released_rows_to_postgres() {
     let arguments = ["migrations", "up", "-p", &current.path("prefix")];
     let migrated = troop(&arguments, &patiently(&server.settings()));
     assert!(migrated.success, "{migrated:?}");
+
+    // No migration makes the table of the usage ledger: a node does, when it first needs it.
     let tables = "SELECT concat_ws(' ', table_name, column_name, data_type, is_nullable) \
         FROM information_schema.columns WHERE table_schema = 'public' \
-        UNION SELECT indexdef FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1";
+        AND table_name <> 'troop_usage' \
+        UNION SELECT indexdef FROM pg_indexes WHERE schemaname = 'public' \
+        AND tablename <> 'troop_usage' ORDER BY 1";
     assert_eq!(server.run("kong", tables), server.run("new", tables));
 }
 

@@ -317,14 +317,11 @@ fn import_to(
 }
 
 fn export(file: &Path, node: &NodeAccess, name: Program) -> CommandResult {
-    let backup = usage::backup_beside(file);
     must_not_exist(file)?;
-    must_not_exist(&backup)?;
+    must_not_exist(&usage::backup_beside(file))?;
     if node.address.is_some() {
         let connection = NodeConnection::open(node, name)?;
-        write_rows(file, &super::remote_backup::rows(&connection)?)?;
-        usage::save(&connection, &backup)?;
-        return Ok(ExitCode::SUCCESS);
+        return export_with_usage(file, &super::remote_backup::rows(&connection)?, &connection);
     }
     if let Some(option) = node.remote_option() {
         return fail(format!("{option} needs --address"));
@@ -338,21 +335,37 @@ fn export(file: &Path, node: &NodeAccess, name: Program) -> CommandResult {
         process::must_not_be(&running, &[Readiness::Joining, Readiness::Removed])?;
         let connection = NodeConnection::Local(Box::new(running));
         connection.warn_if_outdated();
-        write_rows(file, &running_rows::all(&connection)?)?;
-        usage::save(&connection, &backup)?;
-        return Ok(ExitCode::SUCCESS);
+        return export_with_usage(file, &running_rows::all(&connection)?, &connection);
     }
 
     let stored = stored_rows(&with_store(location)?, name)?;
     write_rows(file, &Vec::from_iter(stored.iter().map(Row::adjusted)))?;
-    let has_plugin = |row: &Arc<Row>| {
-        row.typed::<PluginRow>()
-            .is_some_and(|it| it.name == "usage")
-    };
-    if running.path("usage").exists() || stored.iter().any(has_plugin) {
+    if running.path("usage").exists() || records_usage(&stored) {
         print_error("warning: usage and used quotas are only exported from a running node");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// While PostgreSQL or Redis is down, the export only fails if bills depend on what it lacks.
+fn export_with_usage(file: &Path, rows: &[Arc<Row>], connection: &NodeConnection) -> CommandResult {
+    write_rows(file, rows)?;
+
+    let backup = usage::backup_beside(file);
+    if let Err(error) = usage::save(connection, &backup) {
+        let _ = std::fs::remove_file(&backup);
+        if records_usage(rows) {
+            return Err(error);
+        }
+        print_error(&format!(
+            "warning: only the configuration was exported: {error:#}"
+        ));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn records_usage(rows: &[Arc<Row>]) -> bool {
+    let mut plugins = rows.iter().filter_map(|row| row.typed::<PluginRow>());
+    plugins.any(|it| it.name == "usage")
 }
 
 /// Exports rows as YAML, or as JSON if the file's name ends in `.json`.

@@ -27,6 +27,7 @@ csrf: {key: a-key-that-is-only-for-these-fixtures}
 datadog: &closed {host: 127.0.0.1, port: 9}
 degraphql: {}
 exit-transformer: {functions: ["return function(status, body, headers) return status, body, headers end"]}
+ext-proc: {processors: [{service: shared}]}
 file-log: {path: /dev/null}
 forward-auth: {url: "http://127.0.0.1:9/"}
 forward-proxy: {http_proxy_host: 127.0.0.1, http_proxy_port: 9}
@@ -94,6 +95,10 @@ tcp-log: *closed
 tls-handshake-modifier: {}
 tls-metadata-headers: {}
 udp-log: *closed
+upstream-jwt: {mode: jwks, key_set: set}
+upstream-oauth: {oauth: {token_endpoint: "http://127.0.0.1:9/", client_id: app, client_secret: secret}}
 upstream-timeout: {read_timeout: 30000}
+usage: {}
+usage-page: {}
 xml-threat-protection: {}
 zipkin: {http_endpoint: "http://127.0.0.1:9/", sample_ratio: 0}

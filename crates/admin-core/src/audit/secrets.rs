@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use std::sync::LazyLock;
 
 use schema::record::ShorthandMeaning;
-use schema::{Field, FieldKind, RecordSchema, Value};
-use troop_model::VaultKind;
+use schema::{EntityType, Field, FieldKind, RecordSchema, Value};
+use troop_model::{Consumer, VaultKind};
 use troop_plugin::entities::ENTITIES;
 use troop_plugin::registry::PLUGINS;
 use troop_runtime::services::redact::Redactor;
@@ -88,6 +88,12 @@ pub fn hide(value: &mut Value, redactor: &Redactor) {
     hide_at("", value, redactor);
 }
 
+/// A consumer's `username` is no secret, although an option with that name can be one.
+fn has_secret_name(name: &str, path: &str) -> bool {
+    NAMES.contains(name)
+        && (path.starts_with(".config.") || Consumer::entity().record.get(name).is_none())
+}
+
 /// `path` has the names that lead to the value, each after a dot.
 fn hide_at(path: &str, value: &mut Value, redactor: &Redactor) {
     match value {
@@ -101,7 +107,7 @@ fn hide_at(path: &str, value: &mut Value, redactor: &Redactor) {
                         path.clear();
                     }
                     path.extend([".", part]);
-                    is_secret |= NAMES.contains(part) || PRIVATE_PATHS.contains(&path);
+                    is_secret |= has_secret_name(part, &path) || PRIVATE_PATHS.contains(&path);
                 }
 
                 if is_secret {

@@ -95,10 +95,10 @@ pub struct GrantOptions {
     #[field(referenceable, encrypted)]
     pub password: Option<String>,
     /// The scopes to ask for. With an empty list, the provider chooses them.
-    #[field(default = ["openid"])]
+    #[field(default = ["openid"], comma_separated)]
     pub scopes: Option<Vec<String>>,
     /// The services that the token is for. They are sent in `audience`, separated by spaces.
-    #[field(default = [])]
+    #[field(default = [], comma_separated)]
     pub audience: Option<Vec<String>>,
 }
 
