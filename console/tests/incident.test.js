@@ -613,9 +613,8 @@ for (const policy of ["cluster", "redis"]) {
     await page.goto(`${second.console}/consumers?view=near`);
     await page.getByText("150% of 2/month").waitFor();
     await page.goto(`${second.console}/consumers/anna`);
-    // Of the two policies, only Redis counts rejected requests.
-    const used = new RegExp(`2/month.*${redis ? 3 : 2} of 2`);
-    await page.getByRole("row", { name: used }).waitFor();
+    // With either policy, the rejected request uses no quota.
+    await page.getByRole("row", { name: /2\/month.*2 of 2/ }).waitFor();
     await page.getByRole("button", { name: "Reset", exact: true }).click();
     await page.getByRole("button", { name: "Reset quotas" }).click();
     await page.getByText("Reset the quotas").waitFor();
