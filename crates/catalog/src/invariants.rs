@@ -46,11 +46,18 @@ impl Catalog {
         for field in self.unique_fields(entity) {
             if let Some(value) = body.get(field).and_then(table::text) {
                 let found = self.find(entity, field, &value).map(|row| row.id);
-                assert_eq!(found, Some(row.id), "{row:?} answers to its {field}");
+                // The row can expire during this check.
+                assert!(
+                    found == Some(row.id) || row.expired(),
+                    "{row:?} answers to its {field}"
+                );
             }
         }
         if let Some(found) = self.find_compound(entity, &body) {
-            assert_eq!(found.id, row.id, "{row:?} answers to its compound key");
+            assert!(
+                found.id == row.id || row.expired(),
+                "{row:?} answers to its compound key"
+            );
         }
         for (field, parent) in row.schema.record.foreign_keys() {
             if let Some(id) = table::parent(&body, field.name) {
