@@ -14,8 +14,9 @@ use super::script::change;
 
 /// A node that takes this long to say whether it can run a change isn't counted.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node that has been silent for almost this long may no longer be connected.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(9);
+/// This long after a fault, a node may no longer be connected. A connection ends after ten seconds
+/// of silence, and the last ping can be three seconds older than the fault.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A consumer whose key is replaced again and again. All but the last key are revoked.
 pub struct RotatedKey {
@@ -128,9 +129,10 @@ impl RotatedKey {
             };
 
             if !is_truthful {
-                let name = &absent.name;
+                let (name, elapsed) = (&absent.name, began.elapsed());
                 violation(format!(
-                    "guarantee 1: the response to {method} hides that {name} lacks the change"
+                    "guarantee 1: {elapsed:?} after the fault, the response to {method} hides \
+                    that {name} lacks the change"
                 ));
             }
         }
