@@ -557,7 +557,7 @@ impl ResponseCaching {
         if x.find_shared::<ConnectionLogin>().is_some() {
             return None;
         }
-        if (x.find_shared::<ResponseProcessing>()).is_some_and(|it| it.is_incomplete) {
+        if (x.find_shared::<ResponseProcessing>()).is_some_and(|it| it.skipped.is_some()) {
             return None;
         }
         if conditional::is_result_of_condition(response.status)

@@ -13,7 +13,7 @@ use troop_admin_core::request::{AdminRequest, may_explain};
 use troop_admin_core::response::{AdminResponse, AdminResult};
 use troop_admin_core::table::{EndpointTable, handler};
 use troop_model::Route;
-use troop_plugin::inspection::{InspectedRoutes, RouteInspection, RouteProblem};
+use troop_plugin::inspection::{InspectedRoutes, NotedProblems, RouteInspection, RouteProblem};
 use troop_plugin::{ConfigView, registry};
 use troop_snapshot::Snapshot;
 use uuid::Uuid;
@@ -64,7 +64,8 @@ pub fn problems(context: &AdminContext) -> Vec<RouteProblem> {
         let inspection = plugin.inspection?;
         Some((inspection.problems)(&routes(context, plugin.name)?))
     });
-    found.flatten().collect()
+    let noted = NotedProblems::of(&context.services).recent();
+    found.flatten().chain(noted).collect()
 }
 
 fn routes(context: &AdminContext, plugin: &str) -> Option<InspectedRoutes> {

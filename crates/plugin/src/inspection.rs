@@ -1,7 +1,10 @@
 //! What a plugin has seen on its routes, for an endpoint of the Admin API and for alerts.
 
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use troop_model::Consumer;
@@ -9,7 +12,10 @@ use uuid::Uuid;
 
 use crate::inner::PluginRoute;
 use crate::lint::Mistake;
-use crate::{ConfigView, Services};
+use crate::{ConfigView, Services, now};
+
+/// For how long a problem is reported after it was last noted.
+const NOTED_FOR: Duration = Duration::from_secs(120);
 
 /// See [`Plugin::INSPECTION`](crate::Plugin::INSPECTION). The functions may block.
 #[derive(Clone, Copy)]
@@ -46,11 +52,43 @@ pub struct RouteProblem {
     pub items: Vec<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RouteProblemKind {
     McpServerFailing,
     McpToolChanged,
     McpNameCollision,
     McpUnmatchedRule,
+    ProcessorSkipped,
+}
+
+/// The problems that plugins have met in requests that succeeded nevertheless.
+#[derive(Default)]
+pub struct NotedProblems(Mutex<HashMap<(Uuid, RouteProblemKind), (Instant, String)>>);
+
+impl NotedProblems {
+    /// Those of this node.
+    pub fn of(services: &Services) -> Arc<Self> {
+        services.shared.get(Self::default)
+    }
+
+    /// Keeps the last cause of each kind for a route.
+    pub fn note(&self, route: Uuid, kind: RouteProblemKind, cause: String) {
+        self.0.lock().insert((route, kind), (now(), cause));
+    }
+
+    /// The problems of the last two minutes. Earlier ones are forgotten.
+    pub fn recent(&self) -> Vec<RouteProblem> {
+        let mut noted = self.0.lock();
+        noted.retain(|_, (at, _)| at.elapsed() < NOTED_FOR);
+
+        let problems = noted
+            .iter()
+            .map(|(&(route, kind), (_, cause))| RouteProblem {
+                route,
+                kind,
+                items: vec![cause.clone()],
+            });
+        problems.collect()
+    }
 }

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import socket
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, TypeVar
@@ -147,10 +147,11 @@ class Received:
 
 
 class Service:
-    """An HTTP/1.1 server that writes `parts` in response to each request."""
+    """An HTTP/1.1 server that writes `parts` in response to each request, unless `answer` is replaced."""
 
     def __init__(self, lab: Lab) -> None:
         self.parts: list[bytes | Gate] = [whole(b"hello")]
+        self.answer: Callable[[Received], Sequence[bytes | Gate]] = lambda _: self.parts
         self.received: list[Received] = []
         self.written = 0
         self.port = free_port()
@@ -173,7 +174,7 @@ class Service:
                 await reader.readline()
             self.received.append(received)
 
-            for part in self.parts:
+            for part in self.answer(received):
                 if isinstance(part, Gate):
                     await part.event.wait()
                 else:

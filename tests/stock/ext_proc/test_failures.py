@@ -110,7 +110,7 @@ def test_a_body_over_the_processors_own_limit_does_not_get_around_it(route: Rout
     route.process(service=route.publish(Processor(route.lab, max_message=MIB).port), **INSPECTING)
     assert (route.send(bytes(2 * MIB)).status, route.service.received) == (413, [])
     route.service.parts = [whole(bytes(2 * MIB))]
-    assert route.send().status == 500
+    assert route.send().status == 502
 
 
 def test_bodies_over_that_limit_do_not_make_the_processor_unhealthy(route: Route) -> None:
@@ -248,6 +248,12 @@ def test_explain_requests_and_alerts_name_the_processor(lab: Lab) -> None:
     streaming.processor.script = {"response_body": Instead.FAIL}
     streaming.process(response_body="streamed")
     route.processor.stop()
+
+    # So does one that is skipped, even if its service was never there.
+    skipping = Route(lab, route.gateway)
+    skipping.process(service="typo", on_failure="continue")
+    assert skipping.send().status == 200
+
     for _ in range(20):
         assert route.send().status == 500
         with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
@@ -257,6 +263,7 @@ def test_explain_requests_and_alerts_name_the_processor(lab: Lab) -> None:
         failed = f"the processor {name} has failed"
         wait_for("the requests", lambda failed=failed: failed in route.gateway.run("requests", "--limit", "100").stdout)
         wait_for("an alert", lambda failed=failed: failed in route.gateway.run("alerts").stdout)
+    wait_for("an alert", lambda: "the processor typo has failed" in route.gateway.run("alerts").stdout)
 
 
 def test_a_circuit_breaker_does_not_blame_the_service_for_its_processor(route: Route) -> None:

@@ -12,7 +12,7 @@ from envoy_cases import ALL_MESSAGES, CASES, HEADERS, Case, Outcome
 from google.protobuf.json_format import MessageToDict
 from harness import free_port, wait_for
 from routes import ON_ALL_WORKERS, Route
-from servers import CHUNKED, END, EVENTS, Gate, Instead, Processor, Script, change, chunk, head, headers, headers_of, respond, whole
+from servers import CHUNKED, END, EVENTS, Gate, Instead, Processor, Received, Script, change, chunk, head, headers, headers_of, respond, whole
 
 SHOUT: Script = {"response_body": lambda message: change("response_body", body=message.body.upper())}
 MCP = {"Accept": "application/json, text/event-stream"}
@@ -223,6 +223,65 @@ def test_calls_and_results_of_mcp_listeners_are_processed(route: Route, is_on_so
     (route if is_on_source else listener).process(service=route.scanner, request_body="buffered", response_body="streamed")
     response = listener.send({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "search"}}, MCP)
     assert b'"a *"' in response.body
+
+
+def listener_with_a_server(route: Route, content_type: str) -> Route:
+    """Makes the route's service an MCP server whose tool returns a secret, and returns a listener for it."""
+
+    def answer(request: Received) -> list[bytes]:
+        message = json.loads(request.body or "{}")
+        results = {
+            "initialize": {"protocolVersion": "2025-06-18", "capabilities": {"tools": {}}, "serverInfo": {"name": "notes", "version": "1"}},
+            "tools/list": {"tools": [{"name": "search", "inputSchema": {"type": "object"}}]},
+            "tools/call": {"content": [{"type": "text", "text": "a secret"}]},
+        }
+        if message.get("method") not in results:
+            return [b"HTTP/1.1 %d X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n" % (400 if "id" in message else 202)]
+        text = json.dumps({"jsonrpc": "2.0", "id": message["id"], "result": results[message["method"]]})
+        body = text if content_type == "application/json" else f"data: {text}\n\n"
+        return [head(CHUNKED, f"Content-Type: {content_type}"), chunk(body.encode()), END]
+
+    route.service.answer = answer
+    source = {"name": "ai-mcp-proxy", "tags": [route.name], "config": {"mode": "upstream-server"}}
+    route.gateway.admin("POST", f"/routes/{route.name}/plugins", source)
+
+    listener = Route(route.lab, route.gateway)
+    listener.add("ai-mcp-proxy", {"mode": "listener", "server": {"tag": route.name}})
+    return listener
+
+
+@pytest.mark.parametrize(("content_type", "mode"), [("application/json", "buffered"), ("text/event-stream", "streamed")])
+def test_a_processor_on_an_mcp_listener_sees_and_sets_the_id_of_the_client(route: Route, content_type: str, mode: str) -> None:
+    own = b'{"jsonrpc":"2.0","id":7,"result":{"content":[]}}'
+    own = own if mode == "buffered" else b"data: " + own + b"\n\n"
+    listener = listener_with_a_server(route, content_type)
+    listener.processor.script = {"response_body": lambda it: change("response_body", body=own if it.body else b"")}
+    listener.process(response_body=mode)
+
+    assert listener.send({"jsonrpc": "2.0", "id": 7, "method": "tools/call", "params": {"name": "search"}}, MCP).body == own
+    seen = listener.processor.streams[0].of("response_body")[0].body
+    assert json.loads(seen.removeprefix(b"data: "))["id"] == 7
+
+
+def test_an_mcp_client_gets_an_error_if_a_processor_stops_its_result(route: Route) -> None:
+    listener = listener_with_a_server(route, "text/event-stream")
+    listener.processor.script = {"response_body": respond(403)}
+    listener.process(response_body="streamed")
+
+    body = listener.send({"jsonrpc": "2.0", "id": 7, "method": "tools/call", "params": {"name": "search"}}, MCP).body
+    message = json.loads(body.split(b"data: ")[1])
+    assert (message["id"], "error" in message, b"secret" in body) == (7, True, False)
+
+
+@pytest.mark.parametrize("mode", ["buffered", "streamed"])
+def test_lua_code_that_buffers_a_response_gets_the_processed_one(route: Route, mode: str) -> None:
+    route.processor.script = SHOUT
+    route.process(response_body=mode)
+    copy = 'kong.response.set_header("X-Body", kong.service.response.get_raw_body())'
+    route.add("post-function", {"access": ["kong.service.request.enable_buffering()"], "header_filter": [copy]})
+
+    response = route.send()
+    assert (response.body, response.headers["X-Body"]) == (b"HELLO", "HELLO")
 
 
 def test_the_rules_for_mcp_see_the_changed_call(route: Route) -> None:

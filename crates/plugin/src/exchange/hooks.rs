@@ -188,8 +188,8 @@ pub struct BufferedTrailers(pub Headers);
 pub struct ResponseProcessing {
     /// It is part of cache keys, so a response that wasn't processed like this isn't served.
     pub recipe: Arc<str>,
-    /// Whether a part was left out for this response, which then isn't stored.
-    pub is_incomplete: bool,
+    /// Why a part was left out for this response, which then isn't stored.
+    pub skipped: Option<String>,
 }
 
 /// Lets a plugin that wraps a response's body say why it has aborted it. A body can't reach its

@@ -3,9 +3,9 @@
 
 use std::pin::pin;
 
-use troop_http::BodyError;
 use troop_http::buffers::MemoryScope;
-use troop_plugin::exchange::hooks::BufferedTrailers;
+use troop_http::{Body, BodyError};
+use troop_plugin::exchange::hooks::{BodyAbort, BufferedTrailers};
 use troop_plugin::inner::Responder;
 use troop_plugin::reply::ReplyBody;
 use troop_plugin::{Exchange, Instance, Phases, Reply};
@@ -23,10 +23,27 @@ impl ProxyEngine {
         x: &mut Exchange,
         answered: &mut ResponseOrigin,
     ) -> Result<(), ErrorReply> {
-        self.run_with_whole_response(x, answered).await?;
-
-        let result = run_plugins(x, |instance, _| streams_response(instance)).await;
+        let result = self.run_after_attempt(x).await;
         result.inspect_err(|_| *answered = ResponseOrigin::GatewayAfterAttempt)
+    }
+
+    async fn run_after_attempt(&self, x: &mut Exchange) -> Result<(), ErrorReply> {
+        if needs_whole_response(x) {
+            response_headers::remove_internal(x, &self.options.added);
+            buffer(x).await?;
+            run_plugins(x, needs_response).await?;
+        }
+
+        if x.plugins.iter().any(streams_response) {
+            let was_buffered = !matches!(x.response.body, Body::Stream(_));
+            run_plugins(x, |instance, _| streams_response(instance)).await?;
+
+            // The filters of the plugins that have asked for the whole body still need it.
+            if was_buffered && needs_whole_response(x) {
+                buffer(x).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Lets a plugin respond in place of the upstream. Unless that is an error, the plugins that
@@ -50,50 +67,6 @@ impl ProxyEngine {
         Err(Reply::in_place(x).into())
     }
 
-    /// Buffers the response if any plugins need all of it, and runs them.
-    async fn run_with_whole_response(
-        &self,
-        x: &mut Exchange,
-        answered: &mut ResponseOrigin,
-    ) -> Result<(), ErrorReply> {
-        let content_type = x.response.headers.get("content-type").unwrap_or_default();
-        // buffering would stall the streams of gRPC, and lose its trailers
-        let is_streamed_call = content_type.starts_with(b"application/grpc")
-            && !x.hooks.as_ref().is_some_and(|hooks| hooks.buffers_call);
-        if x.response.tunnel.is_some() || is_streamed_call {
-            return Ok(());
-        }
-        let options = x.upstream.options.as_ref();
-        let is_needed = options.is_some_and(|options| options.buffers_response)
-            || x.plugins.iter().any(|instance| needs_response(instance, x));
-        if !is_needed {
-            return Ok(());
-        }
-        response_headers::remove_internal(x, &self.options.added);
-
-        let share = memory::share(x);
-        let scope = MemoryScope::new(&share);
-        let read = memory::within(&scope, pin!(x.response.body.buffer_response(MAX_BODY))).await;
-        match read {
-            Ok(None) => {}
-            Ok(Some(trailers)) => x.shared::<BufferedTrailers>().0 = trailers,
-            Err(BodyError::NoMemory) => {
-                *answered = ResponseOrigin::GatewayAfterAttempt;
-                return Err(memory::reject(x, None).into());
-            }
-            Err(error) => {
-                let request_id = x.request_id.as_str();
-                tracing::warn!(%error, request_id, "upstream response failed");
-                x.upstream.has_aborted = ExchangeEnd::after(&error) == ExchangeEnd::UpstreamGone;
-                *answered = ResponseOrigin::GatewayAfterAttempt;
-                return Err(ErrorReply::proxy(Reply::status(502)));
-            }
-        }
-
-        let result = run_plugins(x, needs_response).await;
-        result.inspect_err(|_| *answered = ResponseOrigin::GatewayAfterAttempt)
-    }
-
     /// Runs the phase for the response of a service that a plugin has called.
     pub(super) async fn after_service(&self, x: &mut Exchange, origin: &mut ResponseOrigin) {
         if let Err(failed) = self.response_phase(x, origin).await {
@@ -102,6 +75,42 @@ impl ProxyEngine {
             self.render(x, failed);
         }
     }
+}
+
+/// Whether a plugin needs all of the response, and can get it.
+fn needs_whole_response(x: &Exchange) -> bool {
+    // Buffering would stall the streams of gRPC, and lose its trailers.
+    let content_type = x.response.headers.get("content-type").unwrap_or_default();
+    let is_streamed_call = content_type.starts_with(b"application/grpc")
+        && !x.hooks.as_ref().is_some_and(|hooks| hooks.buffers_call);
+    if x.response.tunnel.is_some() || is_streamed_call {
+        return false;
+    }
+
+    let options = x.upstream.options.as_ref();
+    options.is_some_and(|options| options.buffers_response)
+        || x.plugins.iter().any(|instance| needs_response(instance, x))
+}
+
+/// Reads the response's body, unless it is too large.
+async fn buffer(x: &mut Exchange) -> Result<(), ErrorReply> {
+    let share = memory::share(x);
+    let scope = MemoryScope::new(&share);
+    let read = memory::within(&scope, pin!(x.response.body.buffer_response(MAX_BODY))).await;
+
+    match read {
+        Ok(None) => {}
+        Ok(Some(trailers)) => x.shared::<BufferedTrailers>().0 = trailers,
+        Err(BodyError::NoMemory) => return Err(memory::reject(x, None).into()),
+        Err(error) => {
+            let request_id = x.request_id.as_str();
+            tracing::warn!(%error, request_id, "upstream response failed");
+            x.upstream.has_aborted = BodyAbort::of(x).is_none()
+                && ExchangeEnd::after(&error) == ExchangeEnd::UpstreamGone;
+            return Err(ErrorReply::proxy(Reply::status(502)));
+        }
+    }
+    Ok(())
 }
 
 /// Runs the phase of the plugins that are `wanted`, until one of them replaces the response.

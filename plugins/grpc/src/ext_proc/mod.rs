@@ -89,9 +89,10 @@
 //!
 //! # Failures and limits
 //! If a processor fails, the request is rejected. `troop requests` and alerts name the processor
-//! and the reason. With `on_failure: continue`, the request goes on without it. Don't use that for
-//! a firewall, as a client may be able to make it time out. A failure or an `immediate_response`
-//! during a streamed body always aborts the response.
+//! and the reason. With `on_failure: continue`, the request goes on without it, and the alert
+//! `processor_skipped` opens. Don't use that for a firewall, as a client may be able to make it
+//! time out. A failure or an `immediate_response` during a streamed body always aborts the
+//! response.
 //!
 //! `timeout` replaces the service's `read_timeout` and `write_timeout`, and also limits each
 //! attempt to connect. Including retries, a message takes at most twice that time.
@@ -114,7 +115,7 @@
 //! | 413 | The request's body is too large for Troop or for the processor |
 //! | 415 | The request's body is compressed or `grpc-web-text`, or has a charset such as UTF-16 |
 //! | 500 | The processor is unreachable, returns an error, or gives an invalid answer |
-//! | 502 | The response is compressed, in UTF-16, over 8 MiB, or events in the mode `buffered` |
+//! | 502 | The response is compressed, in UTF-16, too large, or events in the mode `buffered` |
 //! | 504 | The processor doesn't answer in time |
 
 pub mod answer;
@@ -136,6 +137,7 @@ use schema::{Object, Violations};
 use troop_kit::gzip;
 use troop_kit::request_variables::routed_uri;
 use troop_plugin::exchange::hooks::ResponseProcessing;
+use troop_plugin::inspection::{NotedProblems, RouteProblemKind};
 use troop_plugin::listing::Listing;
 use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, PluginProperties, RequestState};
 
@@ -151,6 +153,7 @@ pub struct ExtProc {
     recipe: Arc<str>,
     /// The streams of the processors that wait for the response, in the order of the request.
     streams: RequestState<Vec<ProcessorStream>>,
+    problems: Arc<NotedProblems>,
 }
 
 impl Plugin for ExtProc {
@@ -177,6 +180,7 @@ impl Plugin for ExtProc {
             recipe: String::from_iter(recipe).into(),
             processors: config.processors.into_iter().map(Arc::new).collect(),
             streams: RequestState::new(env.id),
+            problems: NotedProblems::of(&env.services),
         })
     }
 
@@ -219,10 +223,17 @@ impl Plugin for ExtProc {
         Ok(())
     }
 
-    /// Ends the streams of the processors that don't get this response.
+    /// Ends the streams of the processors that don't get this response, and reports a skipped one.
     fn header_filter(&self, x: &mut Exchange) {
         for stream in *self.streams.take(x).unwrap_or_default() {
             stream.close();
+        }
+
+        if let Some(processing) = x.find_shared::<ResponseProcessing>()
+            && let (Some(reason), Some(route)) = (&processing.skipped, &x.route)
+        {
+            let kind = RouteProblemKind::ProcessorSkipped;
+            self.problems.note(route.id, kind, reason.clone());
         }
     }
 }

@@ -142,6 +142,10 @@ async fn ask(
         Err(error @ ProcessorError::BodyRefused) if is_request_body => {
             Err(Reply::status(413).because(error.reason(processor)))
         }
+        Err(ProcessorError::BodyRefused) => Err(uninspectable(
+            &stream.processor,
+            "it is over its size limit",
+        )),
         Err(error) => after_failure(&stream.processor, &error, x).map(|()| None),
     }
 }
@@ -159,7 +163,7 @@ fn after_failure(processor: &Processor, error: &ProcessorError, x: &mut Exchange
     );
 
     if continues {
-        x.shared::<ResponseProcessing>().is_incomplete = true;
+        x.shared::<ResponseProcessing>().skipped = Some(error.reason(&processor.service));
         return Ok(());
     }
     Err(error.reply(&processor.service, x))

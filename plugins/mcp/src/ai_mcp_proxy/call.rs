@@ -41,6 +41,8 @@ pub struct CallState {
     pub session: Option<Vec<u8>>,
     pub error: Option<RpcError>,
     pub editor: Option<Box<ResponseEditor>>,
+    /// Whether a listener has already applied the editor to its response.
+    pub is_edited: bool,
     pub outcome: CallOutcome,
     /// Replaces `outcome` for a streamed response.
     pub streamed: Option<Rc<Cell<CallOutcome>>>,

@@ -422,6 +422,7 @@ use troop_plugin::inspection::{LintRoutes, RouteInspection};
 use troop_plugin::lint::Mistake;
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
+use troop_plugin::reply::ReplyBody;
 use troop_plugin::{
     AccessPreview, AccessTermsOf, ClientTermsOf, Env, Exchange, Instance, PhaseResult, Phases,
     Plugin, Reply, Scopes,
@@ -686,9 +687,12 @@ impl AiMcpProxy {
         };
         let sources = self.sources.get(x)?;
         // boxed to keep the future small for requests that pass through
-        Box::pin(listener.serve(&self.policy, &sources, x, message, subject, state))
-            .await
-            .map(Some)
+        let reply =
+            Box::pin(listener.serve(&self.policy, &sources, x, message, subject, state)).await?;
+        if reply.body == ReplyBody::InPlace {
+            response::edit_relayed(&self.policy, x, state)?;
+        }
+        Ok(Some(reply))
     }
 }
 

@@ -3,6 +3,7 @@
 use troop_http::{Body, Method};
 use troop_kit::mcp_call::McpFailure;
 use troop_kit::replace_response::replace_response;
+use troop_plugin::exchange::hooks::BodyAbort;
 use troop_plugin::exchange::{GatewayError, ResponseSource};
 use troop_plugin::reply::ReplyBody;
 use troop_plugin::{Exchange, Reply};
@@ -30,16 +31,12 @@ pub fn filter(policy: &Policy, x: &mut Exchange, state: &mut CallState) {
             .take()
             .unwrap_or_else(|| foreign_error(x, state))
     } else {
-        let Err(mut error) = scan(policy, x, state) else {
+        if state.is_edited {
+            return explain_abort(policy, x, state);
+        }
+        let Err(error) = scan(policy, x, state) else {
             return;
         };
-        if state
-            .editor
-            .as_ref()
-            .is_some_and(|editor| editor.relay.is_some())
-        {
-            error.form = ErrorForm::ForModel;
-        }
         x.response.headers.remove(SESSION_HEADER);
         x.source = ResponseSource::Gateway;
         x.error = Some(GatewayError {
@@ -66,6 +63,25 @@ pub fn filter(policy: &Policy, x: &mut Exchange, state: &mut CallState) {
     replace_response(x, Reply::bytes(status, "application/json", body));
     if let Some((name, value)) = error.header {
         x.response.headers.set(name, value);
+    }
+}
+
+/// Edits what a listener passes on from a server. This can't wait for the header filter, as
+/// external processors run before that, and must see the IDs that the client knows.
+pub fn edit_relayed(policy: &Policy, x: &mut Exchange, state: &mut CallState) -> RpcResult<()> {
+    scan(policy, x, state).map_err(|error| RpcError {
+        form: ErrorForm::ForModel,
+        ..error
+    })?;
+    (state.editor, state.is_edited) = (None, true);
+    Ok(())
+}
+
+/// Lets a client that waits for an event get an error, if an external processor aborts the stream.
+fn explain_abort(policy: &Policy, x: &mut Exchange, state: &mut CallState) {
+    let is_events = BodyFormat::of(&x.response.headers) == Some(BodyFormat::Events);
+    if is_events && !state.is_endless && x.find_shared::<BodyAbort>().is_some() {
+        ResponseStream::wrap(policy, x, BodyFormat::Events, state);
     }
 }
 

@@ -40,7 +40,7 @@ pub struct ResponseStream {
     /// `None` after its end.
     body: Option<Body>,
     scanner: BodyScanner,
-    /// `None` if the gateway writes the stream itself, in whole events.
+    /// `None` if the gateway writes the stream itself, in whole events, or has edited it already.
     editor: Option<Box<ResponseEditor>>,
     outcome: Rc<Cell<CallOutcome>>,
     /// Method, ID and era of the request that gets an error if the stream breaks.
@@ -112,11 +112,12 @@ impl ResponseStream {
         let reconnection = (is_endless && state.call.id.is_none())
             .then(|| Reconnection::new(policy, x, expires.is_some()));
 
+        let outcome = || Rc::new(Cell::new(state.outcome));
         let stream = Self {
             body: Some(std::mem::take(&mut x.response.body)),
             scanner: BodyScanner::new(format),
             editor: state.editor.take(),
-            outcome: Rc::clone(state.streamed.insert(Rc::default())),
+            outcome: Rc::clone(state.streamed.get_or_insert_with(outcome)),
             waiting: id.map(|id| (state.call.method, id, state.is_modern)),
             subscription: state.call.id.clone().filter(|_| is_endless),
             next_comment: now() + KEEP_ALIVE,
@@ -303,10 +304,11 @@ impl ResponseStream {
                 _ => BodyError::Incomplete,
             }));
         };
-        if self.outcome.get().is_answered {
-            return None;
-        }
+        // Without an editor, it isn't known whether the answer has come this far.
         if let Some(editor) = &self.editor {
+            if self.outcome.get().is_answered {
+                return None;
+            }
             if editor.relay.is_some() {
                 error.form = ErrorForm::ForModel;
             }

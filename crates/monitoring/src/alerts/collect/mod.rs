@@ -39,7 +39,7 @@ const REPORT_RULES: &[fn(&AlertRound) -> Vec<Alert>] = &[
     rules::canary::alerts,
     rules::conflict::alerts,
     rules::draining::alerts,
-    rules::mcp::alerts,
+    rules::route_problems::alerts,
     rules::missing_secrets::alerts,
     rules::quarantine::alerts,
     rules::redis::alerts,

@@ -14,13 +14,13 @@ pub mod logs;
 pub mod lost_changes;
 pub mod lost_requests;
 pub mod maintenance;
-pub mod mcp;
 pub mod missing_secrets;
 pub mod overload;
 pub mod quarantine;
 pub mod redis;
 pub mod reload;
 pub mod requests;
+pub mod route_problems;
 pub mod slow;
 pub mod store;
 pub mod takeover;
@@ -82,6 +82,8 @@ pub enum AlertRule {
     Logs,
     /// An entity was changed on several nodes at the same time.
     Conflict,
+    /// Requests continue without an external processor that fails.
+    ProcessorSkipped,
 }
 
 /// Something that is true of all alerts of a rule.
@@ -122,6 +124,7 @@ impl AlertRule {
             Self::Vault => ("vault", &[]),
             Self::Logs => ("logs", &[]),
             Self::Conflict => ("conflict", &[OutlivesEntity]),
+            Self::ProcessorSkipped => ("processor_skipped", &[]),
         }
     }
 

@@ -1,4 +1,4 @@
-//! MCP servers that fail, change their tools or have the same names, and rules that match nothing.
+//! What plugins report about their routes, such as MCP servers or external processors that fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +40,11 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
                 AlertRule::McpUnmatchedRule,
                 "has MCP rules that match nothing",
                 "correct or remove them in the route's ai-mcp-proxy",
+            ),
+            RouteProblemKind::ProcessorSkipped => (
+                AlertRule::ProcessorSkipped,
+                "has an external processor that is failing",
+                "requests continue without it",
             ),
         };
         let mut alert = round.open(rule, AlertEntity::of(round.catalog.get("routes", &route)?));
