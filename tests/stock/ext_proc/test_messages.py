@@ -242,7 +242,7 @@ def listener_with_a_server(route: Route, content_type: str) -> Route:
         return [head(CHUNKED, f"Content-Type: {content_type}"), chunk(body.encode()), END]
 
     route.service.answer = answer
-    source = {"name": "ai-mcp-proxy", "tags": [route.name], "config": {"mode": "upstream-server"}}
+    source = {"name": "ai-mcp-proxy", "tags": [route.name], "config": {"mode": "upstream-server", "server": {"preserve_upstream_tool_names": True}}}
     route.gateway.admin("POST", f"/routes/{route.name}/plugins", source)
 
     listener = Route(route.lab, route.gateway)
