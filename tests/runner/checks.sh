@@ -25,7 +25,7 @@ check_workflows() { actionlint; }
 
 check_python() {
     ruff check --quiet --no-cache --config .config/ruff.toml
-    mypy --strict --cache-dir /dev/null loadtest/growth.py tests/conformance/recordings.py \
+    mypy --strict --cache-dir /dev/null loadtest/growth tests/conformance/recordings.py \
         tests/runner/{report,rust_tests,test_runners}.py docs/site/build.py
     python3 -m unittest --quiet tests/runner/test_report.py
 }
