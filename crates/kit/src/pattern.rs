@@ -9,7 +9,9 @@
 use fancy_regex::BytesMode;
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::Value;
+use troop_model::route_regex::RequiredTexts;
 use troop_model::{patterns_error, pcre};
+use troop_routing::router::shortlist::{RequestPart, Requirement, Shortlist};
 
 /// Maximum length of a text, in bytes.
 pub const MAX_TEXT: usize = 1024;
@@ -109,6 +111,43 @@ impl Pattern {
             }
         }
     }
+
+    /// The texts that all matches contain. A shortlist treats the searched text like a path.
+    fn requirement(&self) -> Requirement {
+        let PatternEngine::Linear(regex) = &self.0 else {
+            return Requirement::default();
+        };
+
+        let texts = RequiredTexts::of(regex.as_str()).into_list();
+        Requirement::texts(&RequestPart::Path, &texts)
+    }
+}
+
+/// Patterns of which any may match. A text only tries those whose literal parts it has.
+pub struct PatternList {
+    patterns: Vec<Pattern>,
+    shortlist: Shortlist,
+}
+
+impl FromIterator<Pattern> for PatternList {
+    fn from_iter<I: IntoIterator<Item = Pattern>>(patterns: I) -> Self {
+        let patterns: Vec<Pattern> = patterns.into_iter().collect();
+        Self {
+            shortlist: Shortlist::of(&patterns, Pattern::requirement),
+            patterns,
+        }
+    }
+}
+
+impl PatternList {
+    /// Whether [`Pattern::matches`] is true for any pattern.
+    pub fn matches(&self, text: &str, undecided: bool) -> bool {
+        if text.len() > MAX_TEXT {
+            return undecided && !self.patterns.is_empty();
+        }
+        let mut candidates = self.shortlist.candidates_for_path(text);
+        candidates.any(|at| self.patterns[at].matches(text, undecided))
+    }
 }
 
 /// Removes a `.*` at the start, also after flags. It doesn't change whether a text has a match, but
@@ -175,6 +214,38 @@ mod tests {
         assert!(Pattern::new(r"\<{a").unwrap().matches("<{a", false));
         assert_eq!(check(&"(".into()), Err("not a valid regex: (".to_owned()));
         assert_eq!(check(&r"a\.b".into()), Ok(()));
+    }
+
+    #[test]
+    fn a_list_matches_what_any_of_its_patterns_does() {
+        let special = [r"(?i)bot", r"caf\xC3\xA9", "q|b$", r"x(?!y)", r"\Q1+1\E"].map(String::from);
+        let numbered = (0..20).map(|number| format!(r"^.*\.app{number}\.test"));
+        let sources = numbered.chain(special);
+        let patterns: Vec<Pattern> = sources.map(|it| Pattern::new(&it).unwrap()).collect();
+        let long = "z".repeat(MAX_TEXT + 1);
+
+        // Each list lacks another pattern, so that the texts have both results.
+        for missing in 0..patterns.len() {
+            let mut some = patterns.clone();
+            some.remove(missing);
+            let list: PatternList = some.iter().cloned().collect();
+            for text in [
+                "z.app7.test",
+                "BOT",
+                "café",
+                "b",
+                "xy",
+                "xz",
+                "1+1",
+                "",
+                &long,
+            ] {
+                for undecided in [false, true] {
+                    let expected = some.iter().any(|it| it.matches(text, undecided));
+                    assert_eq!(list.matches(text, undecided), expected, "{text}");
+                }
+            }
+        }
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! that crate accepts is matched by it, in linear time.
 
 use regex::{Regex, bytes};
+use regex_syntax::ast::Ast;
 use regex_syntax::ast::parse::Parser;
-use regex_syntax::ast::{Ast, GroupKind};
 
 use crate::captures::Captures;
 use crate::pcre;
@@ -66,6 +66,16 @@ impl RouteRegex {
         }
     }
 
+    /// The texts that all matches contain, if ASCII case is ignored.
+    pub fn required_texts(&self) -> Vec<Box<str>> {
+        let pattern = match self {
+            Self::Linear(regex) => regex.as_str(),
+            Self::Ascii(regex) => regex.as_str(),
+            Self::Backtracking(_) => return Vec::new(),
+        };
+        RequiredTexts::of(pattern).into_list()
+    }
+
     /// `None` if it takes too many steps to decide.
     pub fn is_match(&self, text: &str) -> Option<bool> {
         match self {
@@ -117,30 +127,93 @@ fn collect<'n, 't>(
 }
 
 /// Literal texts that all matches of a pattern contain, as far as they are easy to determine.
-pub fn required_texts(pattern: &str) -> Vec<Box<str>> {
-    /// Continues the last text, or starts another. Flags end the search, as they may ignore case.
-    fn add(part: &Ast, texts: &mut Vec<String>) -> Option<()> {
-        match part {
-            Ast::Literal(literal) => texts.last_mut()?.push(literal.c),
-            Ast::Concat(parts) => parts.asts.iter().try_for_each(|it| add(it, texts))?,
-            Ast::Group(group) => match &group.kind {
-                GroupKind::NonCapturing(flags) if !flags.items.is_empty() => {
-                    texts.push(String::new());
-                }
-                _ => add(&group.ast, texts)?,
-            },
-            Ast::Flags(_) => return None,
-            _ => texts.push(String::new()),
+pub struct RequiredTexts {
+    /// What all matches start with. It can be empty.
+    pub prefix: String,
+    /// What follows somewhere after the prefix, perhaps in another ASCII case.
+    pub others: Vec<Box<str>>,
+}
+
+impl RequiredTexts {
+    pub fn of(pattern: &str) -> Self {
+        let mut texts = vec![String::new()];
+        let parsed = Parser::new().parse(pattern).ok();
+        if let Some(parsed) = parsed.or_else(|| parse_start(pattern)) {
+            add_texts(&parsed, &mut false, &mut texts);
         }
-        Some(())
+
+        let prefix = texts.remove(0);
+        let others = texts.into_iter().filter(|text| !text.is_empty());
+        Self {
+            prefix,
+            others: others.map(String::into_boxed_str).collect(),
+        }
     }
 
-    let mut texts = vec![String::new()];
-    if let Ok(parsed) = Parser::new().parse(pattern) {
-        add(&parsed, &mut texts);
+    /// All texts, including the prefix.
+    pub fn into_list(mut self) -> Vec<Box<str>> {
+        if !self.prefix.is_empty() {
+            self.others.insert(0, self.prefix.into());
+        }
+        self.others
     }
-    let texts = texts.into_iter().filter(|text| !text.is_empty());
-    texts.map(String::into_boxed_str).collect()
+}
+
+/// Continues the last text, or starts another. After any flags, case may be ignored.
+fn add_texts(part: &Ast, has_flags: &mut bool, texts: &mut Vec<String>) {
+    match part {
+        Ast::Literal(literal) if !*has_flags || has_only_ascii_cases(literal.c) => {
+            if let Some(text) = texts.last_mut() {
+                text.push(literal.c);
+            }
+        }
+        Ast::Concat(parts) => {
+            for part in &parts.asts {
+                add_texts(part, has_flags, texts);
+            }
+        }
+        Ast::Group(group) => {
+            if group.flags().is_some_and(|flags| !flags.items.is_empty()) {
+                *has_flags = true;
+                texts.push(String::new());
+            }
+            add_texts(&group.ast, has_flags, texts);
+        }
+        _ => {
+            *has_flags |= matches!(part, Ast::Flags(_));
+            texts.push(String::new());
+        }
+    }
+}
+
+/// If case is ignored, `k` also matches the Kelvin sign, and `s` the long s.
+fn has_only_ascii_cases(character: char) -> bool {
+    character.is_ascii() && !matches!(character.to_ascii_lowercase(), 'k' | 's')
+}
+
+/// Parses what comes before the first error, or the first syntax that only PCRE has.
+fn parse_start(pattern: &str) -> Option<Ast> {
+    // The rest could have an alternative to the whole start.
+    if pattern.contains('|') {
+        return None;
+    }
+
+    let mut start = pattern;
+    while let Err(error) = Parser::new().parse(start) {
+        let (last, _) = start.char_indices().next_back()?;
+        start = &start[..error.span().start.offset.min(last)];
+    }
+    let mut parsed = Parser::new().parse(&pcre::translate(start)).ok()?;
+
+    // A repetition such as `{,3}` makes the last item optional, also after `\Q\E` or a comment.
+    let rest = &pattern[start.len()..];
+    if rest.starts_with(['{', '\\']) || rest.starts_with("(?#") {
+        let Ast::Concat(parts) = &mut parsed else {
+            return None;
+        };
+        parts.asts.pop();
+    }
+    Some(parsed)
 }
 
 /// A pattern of about the same compiled size in the syntax of `regex`.
@@ -152,4 +225,36 @@ pub(crate) fn of_same_size(pattern: &str) -> String {
     groups.fold(pcre::translate(pattern), |pattern, group| {
         pattern.replace(group, "(?:")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RequiredTexts;
+
+    #[test]
+    fn required_texts_of_patterns() {
+        for (pattern, prefix, others) in [
+            (r"/a/\d+", "/a/", &[][..]),
+            ("/ab*", "/a", &[]),
+            ("/a|/b", "", &[]),
+            (r"/u/(?<user>\w+)/posts", "/u/", &["/posts"]),
+            (r"/v1\.0(/|$)", "/v1.0", &[]),
+            ("/(?i)Orders/é/1", "/", &["Order", "/", "/1"]),
+            ("/a(?i:/b)+/c", "/a", &["/c"]),
+            ("/plain", "/plain", &[]),
+            ("/é?", "/", &[]),
+            (r"/a/\d+/b/(?!c)d", "/a/", &["/b/"]),
+            ("/a/(b(?<!c))?", "/a/", &[]),
+            ("/a(?!b)|/c", "", &[]),
+            ("/ab{,2}", "/a", &[]),
+            ("/ab(?#comment)*", "/a", &[]),
+            (r"/ab\Q\E*", "/a", &[]),
+            ("/unclosed(", "/unclosed", &[]),
+        ] {
+            let texts = RequiredTexts::of(pattern);
+            let found: Vec<&str> = texts.others.iter().map(|text| &**text).collect();
+            assert_eq!(texts.prefix, prefix, "{pattern}");
+            assert_eq!(found, others, "{pattern}");
+        }
+    }
 }

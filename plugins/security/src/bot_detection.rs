@@ -47,7 +47,7 @@ use std::sync::LazyLock;
 use regex::bytes::{RegexSet, RegexSetBuilder};
 use schema::{Record, Violations};
 use serde::Deserialize;
-use troop_kit::pattern::{self, MAX_TEXT, Pattern};
+use troop_kit::pattern::{self, MAX_TEXT, Pattern, PatternList};
 use troop_kit::worker_cache::{WorkerCache, WorkerResults};
 use troop_plugin::listing::Listing;
 use troop_plugin::properties::PluginProperties;
@@ -90,10 +90,10 @@ static KNOWN: LazyLock<RegexSet> = LazyLock::new(|| {
 });
 
 pub struct BotDetection {
-    allow: Vec<Pattern>,
+    allow: PatternList,
     /// The same regexes, for any case of letters.
-    allow_known: Vec<Pattern>,
-    deny: Vec<Pattern>,
+    allow_known: PatternList,
+    deny: PatternList,
     seen: WorkerCache<bool>,
 }
 
@@ -117,7 +117,7 @@ fn is_pattern(after_comma: &str) -> bool {
     !after_comma.starts_with(' ')
 }
 
-fn patterns(list: &[String]) -> Vec<Pattern> {
+fn patterns(list: &[String]) -> PatternList {
     list.iter().filter_map(|text| Pattern::new(text)).collect()
 }
 
@@ -173,16 +173,12 @@ impl BotDetection {
     }
 
     fn check_patterns(&self, agent: &str) -> bool {
-        let is_in = |list: &[Pattern], if_undecided| {
-            list.iter()
-                .any(|pattern| pattern.matches(agent, if_undecided))
-        };
-        if is_in(&self.allow, false) {
+        if self.allow.matches(agent, false) {
             return false;
         }
 
-        is_in(&self.deny, true)
-            || KNOWN.is_match(agent.as_bytes()) && !is_in(&self.allow_known, false)
+        self.deny.matches(agent, true)
+            || KNOWN.is_match(agent.as_bytes()) && !self.allow_known.matches(agent, false)
     }
 }
 

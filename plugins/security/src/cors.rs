@@ -36,11 +36,12 @@
 //! |---|---|
 //! | 200 | Preflight requests: `OPTIONS` with `Origin` and `Access-Control-Request-Method` |
 
+use ahash::AHashSet;
 use schema::{Record, Value, Violations};
 use serde::Deserialize;
 use troop_http::Headers;
 use troop_http::host::split_port;
-use troop_kit::pattern::{self, Pattern};
+use troop_kit::pattern::{self, Pattern, PatternList};
 use troop_model::PluginRow;
 use troop_model::mistakes::OriginMistake;
 use troop_plugin::lint::Mistake;
@@ -198,15 +199,16 @@ fn listed(list: Option<Vec<String>>) -> Option<AllowedNames> {
 enum Origins {
     Any,
     One(String),
-    Some(Vec<AllowedOrigin>),
+    Some(Box<OriginList>),
 }
 
-enum AllowedOrigin {
-    Any,
-    Origin(String),
-    Host(String),
-    OriginPattern(Pattern),
-    HostPattern(Pattern),
+struct OriginList {
+    origins: AHashSet<String>,
+    hosts: AHashSet<String>,
+    origin_patterns: PatternList,
+    host_patterns: PatternList,
+    /// Whether the list has `*`, which applies to all other origins.
+    has_any: bool,
 }
 
 impl Origins {
@@ -215,11 +217,7 @@ impl Origins {
             [] => Self::Any,
             [one] if one == "*" => Self::Any,
             [one] if is_literal(one) => Self::One(std::mem::take(one)),
-            _ => Self::Some(
-                list.iter()
-                    .filter_map(|entry| AllowedOrigin::new(entry))
-                    .collect(),
-            ),
+            _ => Self::Some(Box::new(OriginList::new(&list))),
         }
     }
 
@@ -229,10 +227,10 @@ impl Origins {
     }
 
     fn allowed(&self, origin: Option<&[u8]>) -> OriginMatch<'_> {
-        let entries = match self {
+        let list = match self {
             Self::Any => return OriginMatch::Any,
             Self::One(origin) => return OriginMatch::Origin(origin.into()),
-            Self::Some(entries) => entries,
+            Self::Some(list) => list,
         };
         let Some(origin) = origin
             .and_then(|origin| std::str::from_utf8(origin).ok())
@@ -240,32 +238,48 @@ impl Origins {
         else {
             return OriginMatch::None;
         };
-        let host = host(&origin);
-        for entry in entries {
-            let fits = match entry {
-                AllowedOrigin::Any => return OriginMatch::Any,
-                AllowedOrigin::Origin(wanted) => *wanted == origin,
-                AllowedOrigin::Host(wanted) => wanted == host,
-                AllowedOrigin::OriginPattern(pattern) => pattern.matches(&origin, false),
-                AllowedOrigin::HostPattern(pattern) => pattern.matches(host, false),
-            };
-            if fits {
-                return OriginMatch::Origin(origin.into());
-            }
+
+        if list.contains(&origin) {
+            OriginMatch::Origin(origin.into())
+        } else if list.has_any {
+            OriginMatch::Any
+        } else {
+            OriginMatch::None
         }
-        OriginMatch::None
     }
 }
 
-impl AllowedOrigin {
-    fn new(entry: &str) -> Option<Self> {
-        Some(match (entry, is_literal(entry), entry.contains(':')) {
-            ("*", ..) => Self::Any,
-            (_, true, true) => Self::Origin(normalized(entry)),
-            (_, true, false) => Self::Host(entry.to_ascii_lowercase()),
-            (_, false, true) => Self::OriginPattern(Pattern::whole(entry)?),
-            (_, false, false) => Self::HostPattern(Pattern::whole(entry)?),
-        })
+impl OriginList {
+    fn new(entries: &[String]) -> Self {
+        let (mut origins, mut hosts) = (AHashSet::new(), AHashSet::new());
+        let (mut origin_patterns, mut host_patterns) = (Vec::new(), Vec::new());
+
+        // The first match counts, so entries after `*` have no effect.
+        for entry in entries.iter().take_while(|entry| *entry != "*") {
+            match (is_literal(entry), entry.contains(':')) {
+                (true, true) => origins.extend([normalized(entry)]),
+                (true, false) => hosts.extend([entry.to_ascii_lowercase()]),
+                (false, true) => origin_patterns.extend(Pattern::whole(entry)),
+                (false, false) => host_patterns.extend(Pattern::whole(entry)),
+            }
+        }
+
+        Self {
+            origins,
+            hosts,
+            origin_patterns: origin_patterns.into_iter().collect(),
+            host_patterns: host_patterns.into_iter().collect(),
+            has_any: entries.iter().any(|entry| entry == "*"),
+        }
+    }
+
+    /// Whether an entry other than `*` matches a normalized origin.
+    fn contains(&self, origin: &str) -> bool {
+        let host = host(origin);
+        self.origins.contains(origin)
+            || self.hosts.contains(host)
+            || self.origin_patterns.matches(origin, false)
+            || self.host_patterns.matches(host, false)
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock};
 use troop_http::host;
 use troop_model::Route;
 use troop_model::captures::Captures;
-use troop_model::route_regex::{RouteRegex, required_texts};
+use troop_model::route_regex::{RequiredTexts, RouteRegex};
 
 use crate::router::comparison::Mismatch;
 use crate::router::pattern::{HeaderPattern, HostPattern, RouteHost};
-use crate::router::shortlist::Requirement;
+use crate::router::shortlist::{RequestPart, Requirement};
 use crate::router::{RouterFlavor, RouterInput};
 
 /// A route, with the paths of one kind and length. Other paths of the same route are separate
@@ -51,7 +51,7 @@ pub enum Paths {
 pub struct PathPattern {
     /// A literal prefix of all matches.
     literal: String,
-    /// Other texts that all matches contain.
+    /// Other texts that all matches contain, if ASCII case is ignored.
     texts: Box<[Box<str>]>,
     source: String,
     for_ascii: OnceLock<Option<RouteRegex>>,
@@ -60,12 +60,10 @@ pub struct PathPattern {
 
 impl PathPattern {
     fn new(source: &str) -> Self {
-        let literal = super::pattern::literal_prefix(source);
-        let mut texts = required_texts(source);
-        texts.retain(|text| !literal.contains(&**text));
+        let texts = RequiredTexts::of(source);
         Self {
-            literal: literal.to_owned(),
-            texts: texts.into(),
+            literal: texts.prefix,
+            texts: texts.others.into(),
             source: source.to_owned(),
             for_ascii: OnceLock::new(),
             compiled: OnceLock::new(),
@@ -79,7 +77,7 @@ impl PathPattern {
         }
 
         // Once the expression is compiled, it is as quick to notice a missing text.
-        let has_texts = || self.texts.iter().all(|text| path.contains(&**text));
+        let has_texts = || self.texts.iter().all(|text| contains(path, text));
         if path.is_ascii() && (self.for_ascii.get().is_some() || has_texts()) {
             let compile = || RouteRegex::of_ascii_path(&self.source);
             if let Some(regex) = self.for_ascii.get_or_init(compile) {
@@ -118,6 +116,12 @@ impl PathPattern {
         }
         decided != Some(false)
     }
+}
+
+/// Whether a path contains a text, if ASCII case is ignored. The text must not be empty.
+fn contains(path: &str, text: &str) -> bool {
+    let mut parts = path.as_bytes().windows(text.len());
+    parts.any(|part| part.eq_ignore_ascii_case(text.as_bytes()))
 }
 
 /// Greater values have precedence.
@@ -307,17 +311,20 @@ impl IndexedRoute {
 
     /// What matching requests have besides one of the prefixes.
     pub fn requirement(&self) -> Requirement {
-        let of_value = |wanted: &HeaderPattern| match wanted {
-            HeaderPattern::Exact(value) => Requirement::header_value(value),
-            HeaderPattern::Pattern(_) => Requirement::default(),
-        };
-        let headers = (self.headers.iter())
-            .map(|(_, wanted)| Requirement::Any(wanted.iter().map(of_value).collect()));
+        let headers = self.headers.iter().map(|(name, wanted)| {
+            let part = RequestPart::header(name);
+            let each = wanted.iter().map(|value| match value {
+                HeaderPattern::Exact(value) => Requirement::texts(&part, &[value]),
+                HeaderPattern::Pattern(regex) => Requirement::texts(&part, &regex.required_texts()),
+            });
+            Requirement::Any(each.collect())
+        });
 
         let path = match &self.paths {
             Paths::Any | Paths::Plain(_) => None,
             Paths::Patterns(patterns) => {
-                let each = patterns.iter().map(|it| Requirement::path_texts(&it.texts));
+                let texts = patterns.iter().map(|pattern| &*pattern.texts);
+                let each = texts.map(|texts| Requirement::texts(&RequestPart::Path, texts));
                 Some(Requirement::Any(each.collect()))
             }
         };

@@ -20,11 +20,11 @@ use troop_base::flat_map::{FlatMap, Keyed};
 use troop_http::{host, query};
 use troop_model::Route;
 use troop_model::captures::Captures;
-use troop_model::route_regex::required_texts;
+use troop_model::route_regex::RequiredTexts;
 use uuid::Uuid;
 
 use crate::router::condition::{SimpleCondition, header_values};
-use crate::router::shortlist::{Requirement, Shortlist};
+use crate::router::shortlist::{RequestPart, Requirement, Shortlist};
 use crate::router::{RouteMatch, RouterInput};
 
 /// The fields available in expressions.
@@ -334,7 +334,7 @@ fn hosts(expression: &Expression) -> Option<BTreeSet<&str>> {
     }
 }
 
-/// What matching requests have besides a path prefix and a host.
+/// The texts that matching requests have.
 fn requirement(expression: &Expression) -> Requirement {
     let logical = match expression {
         Expression::Predicate(predicate) => return requirement_of_predicate(predicate),
@@ -354,24 +354,33 @@ fn requirement(expression: &Expression) -> Requirement {
 }
 
 fn requirement_of_predicate(predicate: &Predicate) -> Requirement {
-    let (field, (is_lowered, _)) = (&predicate.lhs.var_name, predicate.lhs.get_transformations());
+    let (is_lowered, _) = predicate.lhs.get_transformations();
+    let Some(part) = request_part(&predicate.lhs.var_name).filter(|_| !is_lowered) else {
+        return Requirement::default();
+    };
+
     match (&predicate.op, &predicate.rhs) {
-        _ if is_lowered => Requirement::default(),
-        (BinaryOperator::Regex, Value::Regex(regex)) if field == "http.path" => {
-            Requirement::path_texts(&required_texts(regex.as_str()))
+        (BinaryOperator::Regex, Value::Regex(regex)) => {
+            Requirement::texts(&part, &RequiredTexts::of(regex.as_str()).into_list())
         }
-        (BinaryOperator::Postfix | BinaryOperator::Contains, Value::String(text))
-            if field == "http.path" && !text.is_empty() =>
-        {
-            Requirement::path_texts(&[text.as_str().into()])
-        }
-        // Other texts can also equal a value that isn't UTF-8.
-        (BinaryOperator::Equals, Value::String(text))
-            if field.starts_with("http.headers.") && text.is_ascii() =>
-        {
-            Requirement::header_value(text)
-        }
+        (
+            BinaryOperator::Equals
+            | BinaryOperator::Prefix
+            | BinaryOperator::Postfix
+            | BinaryOperator::Contains,
+            Value::String(text),
+        ) => Requirement::texts(&part, &[text]),
         _ => Requirement::default(),
+    }
+}
+
+/// The part of a request that contains the values of a field.
+fn request_part(field: &str) -> Option<RequestPart> {
+    match field {
+        "http.path" => Some(RequestPart::Path),
+        "http.host" => Some(RequestPart::Host),
+        _ if field.starts_with("http.queries.") => Some(RequestPart::Query),
+        _ => field.strip_prefix("http.headers.").map(RequestPart::header),
     }
 }
 

@@ -10,7 +10,7 @@ pub mod normal_form;
 pub mod overlap;
 pub mod pattern;
 pub mod precedence;
-mod shortlist;
+pub mod shortlist;
 mod streams;
 pub mod upstream_path;
 

@@ -2,10 +2,11 @@
 //! of the routes.
 
 use troop_model::Route;
+use troop_model::route_regex::RequiredTexts;
 
 use crate::router::RouterFlavor;
 use crate::router::entry::{IndexedRoute, expand};
-use crate::router::pattern::{HostPattern, RouteHost, literal_prefix};
+use crate::router::pattern::{HostPattern, RouteHost};
 
 /// Protocols of routes that get no HTTP requests.
 const STREAMS: [&str; 4] = ["tcp", "tls", "tls_passthrough", "udp"];
@@ -20,9 +21,9 @@ pub fn takes_requests(route: &Route, owns_hosts: bool, other: &Route) -> bool {
     if is_stream(route)
         || is_stream(other)
         || is_for_the_rest(other)
-        || !share_paths(route, owns_hosts, other)
         || !share_methods(route, other)
         || !share_hosts(route, other)
+        || !share_paths(route, owns_hosts, other)
     {
         return false;
     }
@@ -42,7 +43,7 @@ pub fn includes_on_host(wider: &Route, route: &Route, host: &str) -> bool {
     let mut hosts = wider.hosts.iter().flatten();
     let has_host = hosts.any(|own| own.eq_ignore_ascii_case(host));
 
-    let includes_path = |path: &&str| {
+    let includes_path = |path: &String| {
         let mut paths = wider.paths.iter().flatten();
         paths.any(|own| own == "/" || !own.starts_with('~') && path.starts_with(own.as_str()))
     };
@@ -105,7 +106,7 @@ fn share_prefix(entry: &IndexedRoute, other: &IndexedRoute) -> bool {
 fn share_paths(route: &Route, owns_hosts: bool, other: &Route) -> bool {
     let has_own_hosts = owns_hosts && !hosts(route).is_empty() && hosts(other).is_empty();
     let others = prefixes(other);
-    prefixes(route).into_iter().any(|own| {
+    prefixes(route).iter().any(|own| {
         let mut others = others.iter();
         others.any(|other| own.starts_with(other) || !has_own_hosts && other.starts_with(own))
     })
@@ -122,12 +123,14 @@ fn share_hosts(route: &Route, other: &Route) -> bool {
 }
 
 /// Prefixes of all paths that match.
-fn prefixes(route: &Route) -> Vec<&str> {
-    let paths = route.paths.iter().flatten().map(String::as_str);
-    let prefixes = paths.map(|path| path.strip_prefix('~').map_or(path, literal_prefix));
-    let mut prefixes: Vec<&str> = prefixes.collect();
+fn prefixes(route: &Route) -> Vec<String> {
+    let prefix = |path: &String| match path.strip_prefix('~') {
+        Some(pattern) => RequiredTexts::of(pattern).prefix,
+        None => path.clone(),
+    };
+    let mut prefixes: Vec<String> = route.paths.iter().flatten().map(prefix).collect();
     if prefixes.is_empty() {
-        prefixes.push("");
+        prefixes.push(String::new());
     }
     prefixes
 }

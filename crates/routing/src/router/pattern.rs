@@ -115,28 +115,9 @@ impl HeaderPattern {
     }
 }
 
-/// A literal prefix of all matches of a regular expression, as far as it is easy to determine.
-pub fn literal_prefix(pattern: &str) -> &str {
-    if pattern.contains('|') || pattern.contains("(?") && !pattern.contains("(?<") {
-        return "";
-    }
-    let end = pattern
-        .find(|c: char| "\\^$.[]()*+?{}".contains(c))
-        .unwrap_or(pattern.len());
-    let literal = &pattern[..end];
-    // the character before a quantifier is optional
-    match pattern[end..].chars().next() {
-        Some('*' | '+' | '?' | '{') => literal
-            .char_indices()
-            .next_back()
-            .map_or("", |(at, _)| &literal[..at]),
-        _ => literal,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{HostPattern, RouteHost, literal_prefix};
+    use super::{HostPattern, RouteHost};
 
     #[test]
     fn names() {
@@ -157,21 +138,6 @@ mod tests {
         ] {
             let host = RouteHost::parse(text);
             assert_eq!((host.name, host.port), (name, port), "{text}");
-        }
-    }
-
-    #[test]
-    fn prefixes_of_patterns() {
-        for (pattern, prefix) in [
-            ("/a/\\d+", "/a/"),
-            ("/ab*", "/a"),
-            ("/a|/b", ""),
-            ("/u/(?<user>\\w+)", "/u/"),
-            ("/(?i)a", ""),
-            ("/plain", "/plain"),
-            ("/é?", "/"),
-        ] {
-            assert_eq!(literal_prefix(pattern), prefix, "{pattern}");
         }
     }
 }

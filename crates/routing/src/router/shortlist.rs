@@ -1,13 +1,15 @@
 //! Narrows down a long list of routes with the same host and path prefix to those that may match.
 //!
-//! Each route is filed under the rarest thing that it requires: a text in the path, or the value of
-//! a header. A request then only tries the routes that are filed under something it has.
+//! Each route is filed under the rarest text that it requires in the path, the host, the query or a
+//! header. A request then only tries the routes that are filed under a text that it has. A list of
+//! regular expressions is narrowed down in the same way.
 
 use std::cmp::Reverse;
 use std::ops::Range;
 
 use ahash::AHashMap;
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
+use troop_http::{host, query};
 
 use crate::router::RouterInput;
 
@@ -23,11 +25,37 @@ pub enum Requirement {
     Any(Box<[Self]>),
 }
 
+/// A text that a part of a request contains, if ASCII case is ignored.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub enum Feature {
-    PathText(Box<str>),
-    /// The whole value of some header, in lower case.
-    HeaderValue(Box<[u8]>),
+pub struct Feature {
+    part: RequestPart,
+    /// It is in lower case, and not empty.
+    text: Box<str>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub enum RequestPart {
+    Path,
+    /// The normalized name, without a port.
+    Host,
+    /// The decoded value of any parameter.
+    Query,
+    /// The value of a header. [`RequestPart::header`] normalizes its name.
+    Header(Box<[u8]>),
+}
+
+impl RequestPart {
+    pub fn header(name: &str) -> Self {
+        Self::Header(normalized_name(name.as_bytes()).collect())
+    }
+}
+
+/// Routes ignore the case of a header's name, and `-` equals `_`.
+fn normalized_name(name: &[u8]) -> impl Iterator<Item = u8> {
+    name.iter().map(|byte| match byte {
+        b'-' => b'_',
+        _ => byte.to_ascii_lowercase(),
+    })
 }
 
 impl Default for Requirement {
@@ -37,14 +65,16 @@ impl Default for Requirement {
 }
 
 impl Requirement {
-    pub fn path_texts(texts: &[Box<str>]) -> Self {
-        let features = texts.iter().cloned().map(Feature::PathText);
+    /// Requires all of these texts. Those that aren't ASCII are skipped, as they may stand for
+    /// other bytes: invalid UTF-8 is replaced, and `\xC3` in a regex can be a byte.
+    pub fn texts<T: AsRef<str>>(part: &RequestPart, texts: &[T]) -> Self {
+        let texts = texts.iter().map(|text| text.as_ref());
+        let usable = texts.filter(|text| !text.is_empty() && text.is_ascii());
+        let features = usable.map(|text| Feature {
+            part: part.clone(),
+            text: text.to_ascii_lowercase().into(),
+        });
         Self::All(features.map(Self::Feature).collect())
-    }
-
-    pub fn header_value(value: &str) -> Self {
-        let lower = value.as_bytes().to_ascii_lowercase();
-        Self::Feature(Feature::HeaderValue(lower.into()))
     }
 
     pub fn says_nothing(&self) -> bool {
@@ -82,14 +112,22 @@ pub struct Shortlist {
     index: Option<Box<FeatureIndex>>,
 }
 
+#[derive(Default)]
 struct FeatureIndex {
-    texts: AhoCorasick,
-    /// By the number of a text.
-    by_text: Vec<Vec<usize>>,
-    by_value: AHashMap<Box<[u8]>, Vec<usize>>,
-    longest_value: usize,
+    path: Option<TextIndex>,
+    host: Option<TextIndex>,
+    query: Option<TextIndex>,
+    /// By their normalized names.
+    headers: AHashMap<Box<[u8]>, TextIndex>,
     /// The routes that may match any request.
     others: Vec<usize>,
+}
+
+/// The routes that are filed under the texts in one part of a request.
+struct TextIndex {
+    texts: AhoCorasick,
+    /// By the number of a text.
+    routes: Vec<Vec<usize>>,
 }
 
 impl Shortlist {
@@ -105,6 +143,23 @@ impl Shortlist {
     /// The positions of the routes that may match, in ascending order.
     #[inline]
     pub fn candidates(&self, query: &RouterInput<'_>) -> Candidates<'_> {
+        self.narrowed(|index| index.lists_for(query))
+    }
+
+    /// The same for a list that only has requirements of [`RequestPart::Path`].
+    pub fn candidates_for_path(&self, path: &str) -> Candidates<'_> {
+        self.narrowed(|index| {
+            let texts = index.path.iter();
+            texts.flat_map(|it| it.lists_for(path.as_bytes())).collect()
+        })
+    }
+
+    /// `lists` returns the routes under each text that was found.
+    #[inline]
+    fn narrowed<'a>(
+        &'a self,
+        lists: impl FnOnce(&'a FeatureIndex) -> Vec<&'a [usize]>,
+    ) -> Candidates<'a> {
         match &self.index {
             None => Candidates {
                 all: 0..self.length,
@@ -113,7 +168,7 @@ impl Shortlist {
             },
             Some(index) => Candidates {
                 all: 0..0,
-                found: index.find(query),
+                found: merged(lists(index)),
                 others: &index.others,
             },
         }
@@ -139,56 +194,90 @@ impl FeatureIndex {
             return None;
         }
 
-        let (mut texts, mut by_text, mut by_value) = (Vec::new(), Vec::new(), AHashMap::new());
+        let mut by_part = AHashMap::<&RequestPart, (Vec<&str>, Vec<Vec<usize>>)>::new();
         for (feature, positions) in filed {
-            match feature {
-                Feature::PathText(text) => {
-                    texts.push(text.as_bytes());
-                    by_text.push(positions);
-                }
-                Feature::HeaderValue(value) => drop(by_value.insert(value.clone(), positions)),
-            }
+            let (texts, routes) = by_part.entry(&feature.part).or_default();
+            texts.push(&feature.text);
+            routes.push(positions);
         }
 
-        // Each change of a route builds this again, which is quickest without a DFA.
-        let mut builder = AhoCorasick::builder();
-        builder.kind(Some(AhoCorasickKind::ContiguousNFA));
-        Some(Self {
-            texts: builder.prefilter(false).build(texts).ok()?,
-            by_text,
-            longest_value: by_value.keys().map(|it| it.len()).max().unwrap_or(0),
-            by_value,
+        let mut index = Self {
             others,
-        })
+            ..Self::default()
+        };
+        for (part, (texts, routes)) in by_part {
+            let texts = TextIndex::new(&texts, routes)?;
+            match part {
+                RequestPart::Path => index.path = Some(texts),
+                RequestPart::Host => index.host = Some(texts),
+                RequestPart::Query => index.query = Some(texts),
+                RequestPart::Header(name) => drop(index.headers.insert(name.clone(), texts)),
+            }
+        }
+        Some(index)
     }
 
-    /// The routes that are filed under something that a request has, in descending order.
-    fn find(&self, query: &RouterInput<'_>) -> Vec<usize> {
-        let mut lists = Vec::<&[usize]>::new();
-        if !self.by_text.is_empty() {
-            let texts = self.texts.find_overlapping_iter(query.path);
-            lists.extend(texts.map(|text| &*self.by_text[text.pattern().as_usize()]));
+    /// The routes under each text that a request has.
+    fn lists_for(&self, request: &RouterInput<'_>) -> Vec<&[usize]> {
+        let mut lists = Vec::new();
+        if let Some(index) = &self.path {
+            lists.extend(index.lists_for(request.path.as_bytes()));
         }
-        if !self.by_value.is_empty() {
-            let mut lower = Vec::with_capacity(self.longest_value);
-            for (_, value) in query.headers.iter() {
-                if value.len() <= self.longest_value {
-                    lower.clear();
-                    lower.extend(value.iter().map(u8::to_ascii_lowercase));
-                    lists.extend(self.by_value.get(&*lower).map(Vec::as_slice));
-                }
+        if let Some(index) = &self.host {
+            let (name, _) = host::parts(request.host());
+            lists.extend(index.lists_for(name.as_bytes()));
+        }
+
+        if let Some(index) = &self.query {
+            let arguments = query::arguments(request.query.unwrap_or_default());
+            for value in arguments.filter_map(|argument| argument.value) {
+                lists.extend(index.lists_for(value.as_bytes()));
             }
         }
 
-        // A request can have the same feature thousands of times.
-        lists.sort_unstable_by_key(|list| list.as_ptr());
-        lists.dedup_by_key(|list| list.as_ptr());
-
-        let mut found = lists.concat();
-        found.sort_unstable_by_key(|at| Reverse(*at));
-        found.dedup();
-        found
+        if !self.headers.is_empty() {
+            let mut normalized = Vec::new();
+            for (name, value) in request.headers.iter() {
+                normalized.clear();
+                normalized.extend(normalized_name(name));
+                if let Some(index) = self.headers.get(&*normalized) {
+                    lists.extend(index.lists_for(value));
+                }
+            }
+        }
+        lists
     }
+}
+
+impl TextIndex {
+    fn new(texts: &[&str], routes: Vec<Vec<usize>>) -> Option<Self> {
+        // Each change of a route builds this again, which is quickest without a DFA.
+        let texts = AhoCorasick::builder()
+            .kind(Some(AhoCorasickKind::ContiguousNFA))
+            .ascii_case_insensitive(true)
+            .prefilter(false)
+            .build(texts)
+            .ok()?;
+        Some(Self { texts, routes })
+    }
+
+    /// The routes under each text that `value` contains.
+    fn lists_for<'a>(&'a self, value: &[u8]) -> impl Iterator<Item = &'a [usize]> {
+        let found = self.texts.find_overlapping_iter(value);
+        found.map(|text| self.routes[text.pattern().as_usize()].as_slice())
+    }
+}
+
+/// The positions that are in any of the lists, in descending order.
+fn merged(mut lists: Vec<&[usize]>) -> Vec<usize> {
+    // A request can have the same feature thousands of times.
+    lists.sort_unstable_by_key(|list| list.as_ptr());
+    lists.dedup_by_key(|list| list.as_ptr());
+
+    let mut found = lists.concat();
+    found.sort_unstable_by_key(|at| Reverse(*at));
+    found.dedup();
+    found
 }
 
 pub struct Candidates<'a> {

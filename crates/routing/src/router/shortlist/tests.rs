@@ -10,11 +10,11 @@ use crate::router::tests::route;
 use crate::router::{RouterBuilder, RouterFlavor};
 
 #[rustfmt::skip]
-const PARTS: [&str; 18] = [
+const PARTS: [&str; 19] = [
     "/a", "/b", "/ab", "/é", r"/\w+", "/[^/]+", "/a?", "(/a|/b)", "(/b)?", "(/ab)", "(?i)/A",
-    "(?i:/B)", "(/|$)", "$", "|/b", r"/a\b", "/.", "(?x) / a",
+    "(?i:/B)", "(/|$)", "$", "|/b", r"/a\b", "/.", "(?x) / a", "(?i)/k",
 ];
-const SEGMENTS: [&str; 7] = ["/a", "/b", "/ab", "/A", "/B", "/é", "/"];
+const SEGMENTS: [&str; 8] = ["/\u{212A}", "/a", "/b", "/ab", "/A", "/B", "/é", "/"];
 const TENANTS: [&str; 4] = ["one", "two", "TWO", "three"];
 
 fn joined(random: &mut StdRng, parts: &[&str]) -> String {
@@ -88,12 +88,20 @@ fn a_request_only_tries_the_routes_whose_rarest_feature_it_has() {
     let numbers = Vec::from_iter(0..1_000);
     let shortlist = Shortlist::of(&numbers, |number| match number {
         500 => Requirement::default(),
-        ..500 => Requirement::path_texts(&["/orgs/".into(), format!("/res{number}/").into()]),
-        _ => Requirement::header_value(&format!("t{number}")),
+        ..500 => Requirement::texts(&RequestPart::Path, &["/orgs/", &format!("/res{number}/")]),
+        ..800 => Requirement::texts(&RequestPart::header("x_tenant"), &[format!("t{number}")]),
+        ..900 => Requirement::texts(&RequestPart::Host, &[format!(".h{number}.test")]),
+        _ => Requirement::texts(&RequestPart::Query, &[format!("q {number}")]),
     });
 
     let mut headers = Headers::new();
     headers.append("X-Tenant", "T700");
-    let found = shortlist.candidates(&query("/orgs/a/res7/b/res7/", &headers));
-    assert_eq!(Vec::from_iter(found), [7, 500, 700]);
+    headers.append("X-Other", "t701");
+    headers.append("Host", "www.H850.test:8000");
+    let request = RouterInput {
+        query: Some("a=1&b=q+950"),
+        ..query("/orgs/a/res7/b/RES7/", &headers)
+    };
+    let found = shortlist.candidates(&request);
+    assert_eq!(Vec::from_iter(found), [7, 500, 700, 850, 950]);
 }

@@ -5,7 +5,7 @@
 
 use troop_http::path::normalize;
 use troop_model::regex::pattern_error;
-use troop_routing::router::pattern::literal_prefix;
+use troop_model::route_regex::RequiredTexts;
 
 use super::audiences::Audience;
 use super::unsupported;
@@ -61,7 +61,8 @@ impl Match for HttpMatch {
         if let Err(message) = conditions.add_path(&self.path) {
             faults.push(unsupported(format!("{field}.path"), message));
             let written = self.path.value.as_deref().unwrap_or_default();
-            let start = normalize(&format!("/{}", literal_prefix(written))).into_owned();
+            let prefix = RequiredTexts::of(written).prefix;
+            let start = normalize(&format!("/{prefix}")).into_owned();
             conditions
                 .terms
                 .push(format!("http.path ^= {}", quoted(&start)));
@@ -190,7 +191,7 @@ impl Conditions {
         if path_type == REGULAR_EXPRESSION {
             let pattern = checked_pattern(written)?;
             // The literal start lets the router skip the pattern for most requests.
-            let start = quoted(literal_prefix(pattern));
+            let start = quoted(&RequiredTexts::of(pattern).prefix);
             let pattern = quoted(&format!("^(?:{pattern})"));
             self.terms
                 .push(format!("http.path ^= {start} && http.path ~ {pattern}"));
