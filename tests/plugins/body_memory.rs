@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use support::http2::{self, DATA, Frames, HEADERS};
-use support::{HTTP2, Node, Response, Upstream, wait_for};
+use support::{Folder, HTTP2, JSON, Node, Response, Upstream, wait_for};
 
 const BUDGET: f64 = (4 << 20) as f64;
 const USED: &str = "troop_request_buffer_bytes";
@@ -345,4 +345,34 @@ fn the_memory_for_parsing_follows_the_limit() {
     let request = json!({"messages": [], "metadata": vec![json!({}); 40_000]});
     let error = node.proxy.post("/", request).expect(413).to_string();
     assert!(error.contains("20 MiB"), "{error}");
+}
+
+#[test]
+fn json_for_grpc_counts_each_value_of_a_struct_as_a_message() {
+    let folder = Folder::create();
+    let proto = r#"syntax = "proto3";
+        import "google/api/annotations.proto";
+        import "google/protobuf/struct.proto";
+        message Document { google.protobuf.Struct content = 1; }
+        message Numbers { repeated int32 values = 1; }
+        service Store {
+          rpc Put(Document) returns (Numbers) {
+            option (google.api.http) = { post: "/struct" body: "content" };
+          }
+          rpc Add(Numbers) returns (Numbers) {
+            option (google.api.http) = { post: "/numbers" body: "*" };
+          }
+        }"#;
+    let proto = folder.write("store.proto", proto);
+    let node = Node::start(&[("json_parsing_memory", "32m")]);
+    let service = json!({"name": "s", "url": "grpc://127.0.0.1:1", "retries": 0});
+    node.admin.add("/services", service);
+    (node.admin).add("/services/s/routes", json!({"paths": ["/"]}));
+    node.add_plugin("grpc-gateway", json!({"proto": proto}));
+
+    // As a `Struct`, these values take about 42 MB. A converted body finds no service.
+    let body = json!({"values": vec![0; 50_000]}).to_string();
+    for (path, status) in [("/struct", 413), ("/numbers", 502)] {
+        assert_eq!(node.proxy.send("POST", path, JSON, &body).status, status);
+    }
 }

@@ -26,6 +26,7 @@ pub use fields::{JsonFields, field, fields};
 pub use keys::{JsonPlace, folded, has_other_case, is_alike};
 pub use memory::{
     MemoryError, ParsingMemory, nested_tree_size, parsing_limit, set_parsing_limit, tree_size,
+    tree_size_with,
 };
 pub use outline::JsonOutline;
 pub use paths::{JsonTree, PathMatching, PathStep, TreeFields};

@@ -107,8 +107,14 @@ fn counted_bytes(bytes: usize) -> Result<Option<u32>, MemoryError> {
 
 /// Estimates the size of the tree for a text, in bytes.
 pub fn tree_size(text: &[u8]) -> usize {
+    tree_size_with(text, NODE_SIZES)
+}
+
+/// Like [`tree_size`], for another kind of tree. `node_sizes` has its bytes for each `{`, `[` and
+/// `,` outside of strings.
+pub fn tree_size_with(text: &[u8], node_sizes: [(u8, usize); 3]) -> usize {
     // For most texts, the quicker estimate is too low to matter.
-    let rough_size = nested_tree_size(text);
+    let rough_size = rough_tree_size(text, node_sizes);
     if rough_size <= SMALL_TREE / 8 {
         return rough_size;
     }
@@ -120,7 +126,7 @@ pub fn tree_size(text: &[u8]) -> usize {
     let (mut reader, mut size) = (JsonReader::new(text), text.len());
     while let Some(byte) = reader.peek() {
         if byte != b'"' {
-            let node = NODE_SIZES.iter().find(|(mark, _)| *mark == byte);
+            let node = node_sizes.iter().find(|(mark, _)| *mark == byte);
             size += node.map_or(0, |(_, size)| *size);
             reader.at += 1;
         } else if reader.string().is_err() {
@@ -132,7 +138,11 @@ pub fn tree_size(text: &[u8]) -> usize {
 
 /// Like [`tree_size`], if strings in the text may be parsed as JSON too.
 pub fn nested_tree_size(text: &[u8]) -> usize {
-    let nodes = NODE_SIZES.map(|(mark, size)| size * memchr_iter(mark, text).count());
+    rough_tree_size(text, NODE_SIZES)
+}
+
+fn rough_tree_size(text: &[u8], node_sizes: [(u8, usize); 3]) -> usize {
+    let nodes = node_sizes.map(|(mark, size)| size * memchr_iter(mark, text).count());
     text.len() + nodes.iter().sum::<usize>()
 }
 

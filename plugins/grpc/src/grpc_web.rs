@@ -210,7 +210,7 @@ impl GrpcWeb {
         let method = self.methods.get().await?.get(path);
         let method = method.ok_or_else(|| Reply::error(400, "no gRPC method has this path"))?;
         let input = method.input();
-        request::convert_json(x, move |body| {
+        request::convert_json(x, &method.input(), move |body| {
             let text = match framing {
                 ClientFraming::Lines => body,
                 ClientFraming::Binary | ClientFraming::Text => frames::only_message(body)?,

@@ -22,7 +22,7 @@ pub struct HttpBinding {
     variables: Vec<Vec<FieldDescriptor>>,
     /// The field that the body sets; `*` for the whole message, empty for none.
     body: String,
-    input: MessageDescriptor,
+    pub input: MessageDescriptor,
     pub output: JsonOutput,
     pub grpc_path: String,
 }

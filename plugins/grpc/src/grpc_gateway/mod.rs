@@ -133,7 +133,8 @@ impl Plugin for GrpcGateway {
             return Err(Reply::error(400, "no gRPC method has this method and path"));
         };
         let (shared, query) = (Arc::clone(binding), x.query().to_owned());
-        request::convert_json(x, move |body| shared.message(&variables, &query, body)).await?;
+        let convert = move |body: &[u8]| shared.message(&variables, &query, body);
+        request::convert_json(x, &binding.input, convert).await?;
         let format = ClientFormat {
             content_type: "application/json",
             framing: ClientFraming::Lines,

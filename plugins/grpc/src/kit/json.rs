@@ -1,6 +1,7 @@
 //! Converts between JSON and Protocol Buffers. Responses look like Kong's: fields have their names
 //! from the `.proto` file, default values are included, and 64-bit integers are numbers.
 
+use std::collections::HashSet;
 use std::io;
 
 use prost_reflect::prost::Message;
@@ -14,6 +15,8 @@ use crate::kit::frames::{FrameError, MESSAGE, frame};
 pub const LARGE: usize = 64 * 1024;
 /// Maximum nesting of a response. The decoder's own limit starts again in each `Any`.
 const MAX_DEPTH: usize = 100;
+/// The additional bytes for each object, array and further value, if each value becomes a message.
+const BOXED_VALUE_SIZES: [(u8, usize); 3] = [(b'{', 1_000), (b'[', 2_000), (b',', 700)];
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
@@ -28,9 +31,38 @@ pub enum ConversionError {
 }
 
 /// Estimates the bytes that it takes to convert a request. Besides the tree of the JSON, there is
-/// that of the message, in which a `google.protobuf.Struct` has several nodes for each value.
-pub fn conversion_memory(text: &[u8]) -> usize {
-    5 * troop_json::tree_size(text)
+/// that of the message, which is much larger.
+pub fn conversion_memory(message: &MessageDescriptor, text: &[u8]) -> usize {
+    let mut bytes = 5 * troop_json::tree_size(text);
+    if has_boxed_values(message) {
+        bytes += troop_json::tree_size_with(text, BOXED_VALUE_SIZES);
+    }
+    bytes
+}
+
+/// Whether a message can contain any number of messages that JSON writes as plain values, as a
+/// `google.protobuf.Struct` or a list of `Int32Value` does.
+fn has_boxed_values(root: &MessageDescriptor) -> bool {
+    let (mut pending, mut seen) = (vec![root.clone()], HashSet::new());
+    while let Some(message) = pending.pop() {
+        if message.full_name() == "google.protobuf.Any" {
+            return true;
+        }
+
+        for field in message.fields() {
+            let Kind::Message(inner) = field.kind() else {
+                continue;
+            };
+            let is_repeated = field.is_list() || message.is_map_entry();
+            if is_repeated && inner.package_name() == "google.protobuf" {
+                return true;
+            }
+            if seen.insert(inner.full_name().to_owned()) {
+                pending.push(inner);
+            }
+        }
+    }
+    false
 }
 
 /// Finds a field by its name in the `.proto` file or in JSON.

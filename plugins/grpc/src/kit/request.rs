@@ -1,6 +1,7 @@
 //! Turns a request into a gRPC call.
 
 use bytes::Bytes;
+use prost_reflect::MessageDescriptor;
 use troop_http::{Method, Need};
 use troop_kit::form;
 use troop_plugin::{Exchange, PhaseResult, Reply};
@@ -19,13 +20,15 @@ pub async fn whole_body(x: &mut Exchange, limit: usize) -> Result<Bytes, Reply> 
     body.ok_or_else(|| Reply::error(413, format!("the body is larger than {limit} bytes")))
 }
 
-/// Replaces a JSON body with the framed message that `convert` returns.
+/// Replaces a JSON body with the framed message that `convert` returns, of the type `input`.
 pub async fn convert_json(
     x: &mut Exchange,
+    input: &MessageDescriptor,
     convert: impl FnOnce(&[u8]) -> Result<Vec<u8>, ConversionError> + Send + 'static,
 ) -> PhaseResult {
     let body = whole_body(x, MAX_MESSAGE).await?;
-    let message = form::check_body_within(body, LARGE, conversion_memory, convert)
+    let memory = |body: &[u8]| conversion_memory(input, body);
+    let message = form::check_body_within(body, LARGE, memory, convert)
         .await?
         .map_err(|error| {
             // the error can quote the body
