@@ -42,8 +42,8 @@
 //! Upstreams get the user and the scopes of a token in `X-Authenticated-UserId` and
 //! `X-Authenticated-Scope`.
 //!
-//! A client can have 10,000 valid tokens that belong to no user. When it gets another one, the
-//! oldest becomes invalid. Rate limits of the route don't apply to the two endpoints.
+//! A client can keep 10,000 valid tokens that belong to no user. Older ones become invalid in
+//! batches of about 100. Rate limits of the route don't apply to the two endpoints.
 //!
 //! Tokens are stored with the configuration, so in a [cluster](../reference/cluster.md), all nodes
 //! accept them. Nodes with `database = off` can't issue tokens. They accept those in the
@@ -71,6 +71,7 @@ mod secret;
 #[cfg(test)]
 mod tests;
 mod token;
+mod token_limit;
 
 use std::sync::Arc;
 
@@ -87,6 +88,7 @@ use uuid::Uuid;
 
 use endpoint::OAuth2Endpoint;
 use entities::{OAuth2AuthorizationCode, OAuth2Credential, OAuth2Token};
+use token_limit::IssuedTokens;
 
 /// The query argument or body field with the access token.
 const ACCESS_TOKEN: &str = "access_token";
@@ -96,6 +98,7 @@ pub struct OAuth2 {
     id: Uuid,
     config: Config,
     services: Arc<Services>,
+    issued: Arc<IssuedTokens>,
     /// The header and the query argument.
     credential_locations: Arc<[CredentialLocation]>,
 }
@@ -227,6 +230,7 @@ impl Plugin for OAuth2 {
         Ok(Self {
             id: env.id,
             config,
+            issued: env.services.shared.get(IssuedTokens::new),
             services: Arc::clone(&env.services),
             credential_locations: Arc::new([header, argument]),
         })

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use troop_kit::auth;
 use troop_kit::auth::header_credentials::user_and_password;
-use troop_plugin::{ConfigView, Exchange, Reply};
+use troop_plugin::{Exchange, Reply};
 use troop_runtime::services::entities::{EntityChange, EntityError};
 use uuid::Uuid;
 
@@ -22,10 +22,6 @@ use super::{OAuth2, secret};
 
 /// Maximum lifetime of an entity, in seconds.
 const MAX_TTL: f64 = 100_000_000.0;
-/// Maximum number of valid tokens that a client has for itself, not for a user.
-const MAX_OWN: usize = 10_000;
-/// Maximum number of tokens to delete at once.
-const MAX_DELETED: usize = 100;
 
 const CLIENT_CREDENTIALS: &str = "client_credentials";
 
@@ -286,25 +282,6 @@ impl OAuth2 {
         if lifetime > MAX_TTL { 0.0 } else { lifetime }
     }
 
-    /// Deletes the oldest tokens of a client that has too many for itself. Otherwise it could fill
-    /// the memory of all nodes. Clients that get a token for each request don't notice.
-    async fn make_room(&self, x: &Exchange, client: Uuid) {
-        let configuration = Arc::clone(&x.configuration);
-        // the client can also have very many tokens for users
-        let old =
-            tokio::task::spawn_blocking(move || surplus_tokens(&configuration, client, MAX_OWN));
-        let old = old.await.unwrap_or_default();
-        if old.is_empty() {
-            return;
-        }
-        let changes = old.into_iter().map(delete::<OAuth2Token>).collect();
-        let deleted = self.services.entities.change(changes, Some(x.client.ip));
-        if let Err(error) = deleted.await {
-            // another request has deleted them
-            tracing::debug!(%error, plugin = %self.id, "cannot delete old OAuth 2.0 tokens");
-        }
-    }
-
     /// Stores codes and tokens.
     pub(super) async fn store(
         &self,
@@ -322,20 +299,6 @@ impl OAuth2 {
             }
         }
     }
-}
-
-/// The oldest tokens that a client has for itself, if it would have more than `max` with another
-/// one.
-fn surplus_tokens(configuration: &Arc<dyn ConfigView>, client: Uuid, max: usize) -> Vec<Uuid> {
-    let mut tokens = configuration.children::<OAuth2Token>("credential", client);
-    tokens.retain(|token| token.authenticated_userid.is_none());
-    let surplus = (tokens.len() + 1).saturating_sub(max);
-    if surplus == 0 {
-        return Vec::new();
-    }
-    tokens.sort_unstable_by_key(|token| token.created_at);
-    let oldest = tokens.iter().take(surplus.min(MAX_DELETED));
-    oldest.map(|token| token.id).collect()
 }
 
 /// The response with a token (RFC 6749, section 5.1).
@@ -385,34 +348,4 @@ fn invalid_refresh_token() -> RequestError {
 /// 32 random letters and digits.
 pub fn random_text() -> String {
     Alphanumeric.sample_string(&mut rand::rng(), 32)
-}
-
-#[cfg(test)]
-mod tests {
-    use troop_plugin::testing::TestConfig;
-
-    use super::*;
-
-    #[test]
-    fn the_oldest_tokens_without_a_user_make_room() {
-        let client = Uuid::new_v4();
-        for (count, surplus) in [(4, 0), (5, 1), (8, 4)] {
-            let mut configuration = TestConfig::default();
-            for n in 1..=count + 3 {
-                let user = (n > count).then_some("anna");
-                configuration = configuration.with::<OAuth2Token>(json!({
-                    "credential": {"id": client}, "expires_in": 7200,
-                    "authenticated_userid": user, "created_at": n,
-                }));
-            }
-            let configuration = configuration.configuration();
-            let found = surplus_tokens(&configuration, client, 5);
-            let ages = found.iter().map(|id| {
-                let token: Arc<OAuth2Token> = configuration.get(*id).expect("a token");
-                token.created_at
-            });
-            let expected: Vec<i64> = (1..=surplus).collect();
-            assert_eq!(ages.collect::<Vec<_>>(), expected, "{count}");
-        }
-    }
 }
