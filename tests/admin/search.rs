@@ -34,6 +34,26 @@ fn names(page: &Value) -> Vec<&str> {
 }
 
 #[test]
+fn a_later_page_follows_its_own_search_and_each_change() {
+    let node = node();
+    let expect_rest = |query: &str, expected: &[&str]| {
+        let page = node.admin.get(&format!("/services?offset=1&{query}"));
+        let page = page.expect(200);
+        assert_eq!(names(&page), expected, "{query}");
+        assert_eq!(page["total"], expected.len() + 1, "{query}");
+    };
+    for _ in 0..2 {
+        expect_rest("sort=name", &["payments", "search"]);
+        expect_rest("sort=-name", &["payments", "legacy"]);
+        expect_rest("sort=name&tags=shop", &["search"]);
+    }
+
+    let renamed = node.admin.patch("/services/legacy", json!({"name": "zoo"}));
+    renamed.expect(200);
+    expect_rest("sort=name", &["search", "zoo"]);
+}
+
+#[test]
 fn lists_can_be_searched_filtered_and_sorted() {
     let node = node();
     for (query, expected) in [

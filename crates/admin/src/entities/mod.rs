@@ -8,6 +8,7 @@ pub mod import;
 pub mod overrides;
 pub mod parent;
 pub mod search;
+mod search_results;
 pub mod usage;
 pub(crate) mod warnings;
 

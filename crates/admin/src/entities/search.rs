@@ -15,6 +15,8 @@ use troop_catalog::{Catalog, ParentScope, Row, WriteError, similar};
 use troop_runtime::services::tasks::run_limited;
 use uuid::Uuid;
 
+use super::search_results;
+
 const PARAMETERS: [&str; 4] = ["q", "where", "sort", "total"];
 /// How many lists are searched at the same time, as a large one keeps a core busy.
 static SEARCHES: Semaphore = Semaphore::const_new(2);
@@ -34,7 +36,7 @@ pub fn is_requested(query: &QueryParams) -> bool {
 /// Calls `work` with the configuration, on another thread.
 pub async fn with_catalog<T: Send + 'static>(
     call: &AdminRequest,
-    work: impl FnOnce(&Catalog) -> T + Send + 'static,
+    work: impl FnOnce(&Arc<Catalog>) -> T + Send + 'static,
 ) -> Result<T, AdminResponse> {
     let catalog = Arc::clone(&call.catalog);
     let found = run_limited(&SEARCHES, move || work(&catalog));
@@ -69,6 +71,14 @@ pub async fn list(
     };
     let q = query.get("q").unwrap_or_default().to_owned();
     let further = subset.as_ref().map_or(&[][..], |subset| subset.parameters);
+    let mut parameters = String::new();
+    for name in PARAMETERS.iter().chain(further).chain(&page::OPTIONS) {
+        for value in query.all(name) {
+            parameters.push_str(&format!("&{name}={}", page::escape(value)));
+        }
+    }
+    let request = format!("{} {scope:?} {parameters}", entity.name);
+
     let (rows, total, similar) = with_catalog(&call, move |catalog| {
         let is_listed = |id: Uuid| {
             subset
@@ -76,8 +86,22 @@ pub async fn list(
                 .is_none_or(|subset| subset.ids.contains(&id))
         };
         let listed = || all_rows(catalog, entity, scope).filter(|row| is_listed(row.id));
-        let (found, total) = search.select_first(catalog, listed(), from.saturating_add(size));
-        let page: Vec<Arc<Row>> = found.into_iter().skip(from).cloned().collect();
+
+        // Most clients only read the first page, which needs no whole order. A subset can change
+        // while the configuration doesn't.
+        let (page, total): (Vec<Arc<Row>>, usize) = if from == 0 || subset.is_some() {
+            let (found, total) = search.select_first(catalog, listed(), from.saturating_add(size));
+            (found.into_iter().skip(from).cloned().collect(), total)
+        } else {
+            let ids = search_results::cached(catalog, request, || {
+                let found = search.select(catalog, listed());
+                found.iter().map(|row| row.id).collect()
+            });
+            let page = ids.iter().skip(from).take(size);
+            let page = page.filter_map(|id| catalog.get_including_expired(entity.name, id));
+            (page.cloned().collect(), ids.len())
+        };
+
         let similar = if total == 0 && !q.is_empty() {
             similar::corrected(&q, listed())
         } else {
@@ -86,15 +110,13 @@ pub async fn list(
         (page, total, similar)
     })
     .await?;
+
     let next = from + rows.len();
     let next = (next < total && !rows.is_empty()).then(|| {
-        let mut link = format!("{path}?offset={next}");
-        for name in PARAMETERS.iter().chain(further).chain(&page::OPTIONS) {
-            for value in query.all(name) {
-                link.push_str(&format!("&{name}={}", page::escape(value)));
-            }
-        }
-        (next.to_string(), link)
+        (
+            next.to_string(),
+            format!("{path}?offset={next}{parameters}"),
+        )
     });
     let texts = rows.iter().map(|row| page::text(&call, row));
     let mut text = page::list(texts, next);

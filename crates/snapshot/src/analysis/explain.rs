@@ -307,6 +307,12 @@ impl Snapshot {
         self.routes.select(|source| source.route.id == id).next()
     }
 
+    /// Like [`Self::route`] for several IDs, which it finds in one pass.
+    pub fn routes_among(&self, ids: &ahash::AHashSet<uuid::Uuid>) -> Vec<&Arc<RouteEntry>> {
+        let found = self.routes.select(|source| ids.contains(&source.route.id));
+        found.collect()
+    }
+
     /// Whether the plugin with this ID divides requests between two routes.
     pub fn divides_requests(&self, plugin: uuid::Uuid) -> bool {
         self.shared_routes.has_plugin(plugin)

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use actix_web::http::Method;
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 use schema::EntityType;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -152,13 +152,17 @@ fn add_access(context: &AdminContext, body: &mut Value) {
         .as_ref()
         .and_then(|found| found.as_any().downcast_ref::<Snapshot>());
     let Some(snapshot) = snapshot else { return };
+
+    let routes = entities(body);
+    let ids: AHashSet<Uuid> = routes.iter().filter_map(|route| id(route)).collect();
     let served: HashMap<Uuid, &Arc<RouteEntry>> = snapshot
-        .served_routes()
+        .routes_among(&ids)
+        .into_iter()
         .map(|entry| (entry.route.id, entry))
         .collect();
     let ports = StreamPorts::of(context);
 
-    for route in entities(body) {
+    for route in routes {
         let Some(entry) = id(route).and_then(|id| served.get(&id)) else {
             route["details"] = Value::Null;
             continue;
