@@ -31,6 +31,7 @@ use troop_routing::balancer::upstream_health::{
     AddressHealth, BalancerHealth, SetHealthError, TargetHealth, TargetSelector, TargetState,
     UpstreamHealth,
 };
+use troop_runtime::metrics::text::MetricsText;
 use troop_runtime::services::traffic::TrafficHistory;
 use troop_settings::value::LogLevel;
 use uuid::Uuid;
@@ -383,7 +384,9 @@ impl RunningNode for FakeRunningNode {
         true
     }
 
-    fn metrics(&self) -> Option<String> {
-        Some("# TYPE kong_node_info gauge\n".to_owned())
+    fn metrics(&self) -> Option<MetricsText> {
+        let mut text = MetricsText::default();
+        text.add_comment("# TYPE kong_node_info gauge\n");
+        Some(text)
     }
 }

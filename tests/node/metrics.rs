@@ -192,6 +192,40 @@ fn metrics_of_a_deleted_route_are_removed() {
 }
 
 #[test]
+fn many_metrics_are_streamed_and_can_be_compressed() {
+    const ROUTES: usize = 100;
+    let upstream = Upstream::start("hello");
+    let node = Node::with_route_to(&upstream, &[]);
+    node.add_plugin("prometheus", json!({"latency_metrics": true}));
+    let route = |at| {
+        let body = json!({"name": format!("r{at}"), "paths": [format!("/{at}/")]});
+        json!({"method": "POST", "path": "/services/s/routes", "body": body})
+    };
+    let requests: Vec<_> = (0..ROUTES).map(route).collect();
+    let added = node.admin.post("/batch", json!({"requests": requests}));
+    added.expect(200);
+    for at in 0..ROUTES {
+        assert_eq!(node.proxy.get(&format!("/{at}/")).status, 200);
+    }
+    let counted = |text: &str| text.matches("kong_request_latency_ms_count{").count();
+    wait_for("all are counted", || counted(&metrics(&node)) == ROUTES);
+
+    let plain = node.status.get("/metrics");
+    assert_eq!(plain.header("transfer-encoding"), Some("chunked"));
+    let accepted = [("Accept-Encoding", "gzip")];
+    let compressed = node.status.send("GET", "/metrics", &accepted, "");
+    assert_eq!(compressed.header("content-encoding"), Some("gzip"));
+    let decoded = troop_kit::gzip::decompress(&compressed.body, 10 << 20).expect("gzip");
+
+    for text in [plain.text(), String::from_utf8(decoded).expect("text")] {
+        assert_eq!(counted(&text), ROUTES);
+        let types: Vec<_> = text.lines().filter(|it| it.starts_with("# TYPE")).collect();
+        let distinct: BTreeSet<_> = types.iter().collect();
+        assert_eq!(types.len(), distinct.len());
+    }
+}
+
+#[test]
 fn metrics_need_the_prometheus_plugin() {
     let node = Node::start(&[]);
     let response = node.status.get("/metrics");

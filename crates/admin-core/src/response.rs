@@ -2,12 +2,13 @@
 
 use std::convert::Infallible;
 use std::fmt::{self, Debug, Formatter};
+use std::io;
 
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
-use futures_util::Stream;
 use futures_util::stream::BoxStream;
+use futures_util::{Stream, TryStreamExt};
 use serde_json::{Value, json};
 use troop_catalog::condition::EntityTags;
 use troop_catalog::{WriteError, Written};
@@ -36,23 +37,23 @@ pub enum ResponseBody {
     Json(Bytes),
     /// Other text, with its media type.
     Text(&'static str, Bytes),
-    /// Continues until the client closes the connection.
-    Events(EventChunks),
+    /// Text that is sent while it is produced, with its media type.
+    Stream(&'static str, BodyChunks),
 }
 
-/// Server-sent events.
-pub struct EventChunks(BoxStream<'static, Result<Bytes, Infallible>>);
+/// The chunks of a streamed body. An error closes the connection.
+pub struct BodyChunks(BoxStream<'static, io::Result<Bytes>>);
 
-impl Debug for EventChunks {
+impl Debug for BodyChunks {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("EventChunks").finish_non_exhaustive()
+        f.debug_tuple("BodyChunks").finish_non_exhaustive()
     }
 }
 
 impl ResponseBody {
     pub fn len(&self) -> usize {
         match self {
-            Self::Empty | Self::Events(_) => 0,
+            Self::Empty | Self::Stream(..) => 0,
             Self::Json(text) | Self::Text(_, text) => text.len(),
         }
     }
@@ -99,8 +100,22 @@ impl AdminResponse {
         Self::new(status, ResponseBody::Text(media_type, text.into()))
     }
 
+    pub fn stream(
+        media_type: &'static str,
+        chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    ) -> Self {
+        let chunks = BodyChunks(Box::pin(chunks));
+        Self::new(200, ResponseBody::Stream(media_type, chunks))
+    }
+
+    /// Server-sent events, which continue until the client closes the connection.
     pub fn events(events: impl Stream<Item = Result<Bytes, Infallible>> + Send + 'static) -> Self {
-        Self::new(200, ResponseBody::Events(EventChunks(Box::pin(events))))
+        let chunks = events.map_err(|never| -> io::Error { match never {} });
+
+        // Without `X-Accel-Buffering`, nginx would collect events.
+        Self::stream("text/event-stream", chunks)
+            .header("X-Accel-Buffering", "no")
+            .uncacheable()
     }
 
     pub fn ok(body: &Value) -> Self {
@@ -168,12 +183,9 @@ impl AdminResponse {
             ResponseBody::Text(media_type, text) => response
                 .insert_header((header::CONTENT_TYPE, media_type))
                 .body(text),
-            ResponseBody::Events(events) => response
-                .insert_header((header::CONTENT_TYPE, "text/event-stream"))
-                .insert_header((header::CACHE_CONTROL, "no-store"))
-                // nginx would collect events
-                .insert_header(("X-Accel-Buffering", "no"))
-                .streaming(events.0),
+            ResponseBody::Stream(media_type, chunks) => response
+                .insert_header((header::CONTENT_TYPE, media_type))
+                .streaming(chunks.0),
         }
     }
 

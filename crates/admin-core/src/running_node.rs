@@ -7,6 +7,7 @@ use troop_followers::{Followers, MemberLink};
 use troop_http::Headers;
 use troop_plugin::Exchange;
 use troop_plugin::unusable::PluginProblems;
+use troop_runtime::metrics::text::MetricsText;
 use troop_snapshot::certificates::CertificateProblem;
 
 /// Connections and requests of the proxy since the node's start.
@@ -145,7 +146,7 @@ pub trait RunningNode: Send + Sync {
 
     /// The metrics in Prometheus' text format; `None` if the prometheus plugin is not available.
     /// May take milliseconds.
-    fn metrics(&self) -> Option<String>;
+    fn metrics(&self) -> Option<MetricsText>;
 }
 
 /// Memory used by the process, in bytes.

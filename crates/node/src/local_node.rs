@@ -21,6 +21,7 @@ use troop_plugin::unusable::{PluginProblem, PluginProblems};
 use troop_proxy::engine::request_headers;
 use troop_proxy::server::ConnectionCounters;
 use troop_runtime::metrics::Metrics;
+use troop_runtime::metrics::text::MetricsText;
 use troop_snapshot::Snapshot;
 use troop_snapshot::certificates::CertificateProblem;
 use troop_store::StoreHealth;
@@ -301,8 +302,8 @@ impl RunningNode for LocalNode {
         self.snapshot.load().certificates().problems().to_vec()
     }
 
-    fn metrics(&self) -> Option<String> {
-        Some(self.metrics.as_ref()?.text())
+    fn metrics(&self) -> Option<MetricsText> {
+        Some(self.metrics.as_ref()?.text_chunks())
     }
 }
 

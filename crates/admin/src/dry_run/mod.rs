@@ -454,6 +454,6 @@ pub fn body_of(response: &AdminResponse) -> Value {
     match &response.body {
         ResponseBody::Json(text) => schema::json_value::parse(text).unwrap_or_default(),
         ResponseBody::Text(_, text) => String::from_utf8_lossy(text).into(),
-        ResponseBody::Empty | ResponseBody::Events(_) => Value::Null,
+        ResponseBody::Empty | ResponseBody::Stream(..) => Value::Null,
     }
 }

@@ -76,7 +76,7 @@ impl BatchResults {
                 let text = Value::from(String::from_utf8_lossy(text));
                 text.to_string().into()
             }
-            ResponseBody::Empty | ResponseBody::Events(_) => "null".into(),
+            ResponseBody::Empty | ResponseBody::Stream(..) => "null".into(),
         };
         let separator = if self.0.is_empty() { "" } else { "," };
         let status = response.status;

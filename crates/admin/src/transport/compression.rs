@@ -13,9 +13,9 @@ pub fn accepts_gzip(request: &HttpRequest) -> bool {
     gzip::is_accepted(accepted.map(HeaderValue::as_bytes))
 }
 
-/// Leaves event streams as they are.
+/// Leaves streams as they are, and what an endpoint has compressed itself.
 pub fn compress(request: &HttpRequest, response: HttpResponse) -> HttpResponse {
-    if !accepts_gzip(request) {
+    if !accepts_gzip(request) || response.headers().contains_key(header::CONTENT_ENCODING) {
         return response;
     }
     response.map_body(|head, body| match body.try_into_bytes() {

@@ -8,6 +8,7 @@ pub mod accounts;
 pub mod family;
 pub mod health;
 pub mod targets;
+pub mod text;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,12 +17,11 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
-use prometheus::{
-    Histogram, HistogramOpts, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
-};
+use prometheus::{Histogram, HistogramOpts, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 use crate::metrics::health::HealthSource;
 use targets::Targets;
+use text::MetricsText;
 
 /// The registry of a node.
 #[derive(Default)]
@@ -187,33 +187,26 @@ impl Metrics {
 
     /// The same in Prometheus' text format.
     pub fn text(&self) -> String {
-        let mut text = self.encode().unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot write metrics");
-            String::new()
-        });
-        self.notes
-            .lock()
-            .iter()
-            .for_each(|note| text.push_str(note()));
-        text
+        self.text_chunks().collect()
     }
 
-    fn encode(&self) -> prometheus::Result<String> {
-        let (encoder, mut text) = (TextEncoder::new(), String::new());
-        let means = self.means.lock().clone();
+    /// The same in chunks, which are encoded when they are read.
+    pub fn text_chunks(&self) -> MetricsText {
+        let mut text = MetricsText::default();
+        let with_means = self.means.lock().clone();
         for each in self.gather() {
-            encoder.encode_utf8(std::slice::from_ref(&each), &mut text)?;
-            if means.contains(&each.name()) {
-                // a name can only be declared once
-                let lines = encoder.encode_to_string(&[family::means(&each)])?;
-                text.extend(
-                    lines
-                        .split_inclusive('\n')
-                        .filter(|line| !line.starts_with('#')),
-                );
+            let has_means = with_means.contains(&each.name());
+            let means = has_means.then(|| family::means(&each));
+            text.add_family(each);
+            if let Some(means) = means {
+                text.add_family(means);
             }
         }
-        Ok(text)
+
+        for note in self.notes.lock().iter() {
+            text.add_comment(note());
+        }
+        text
     }
 }
 
