@@ -79,7 +79,7 @@ impl Ownership<'_> {
             return true;
         }
         let body = tagged_row(row, catalog)
-            .map(Row::object)
+            .map(Row::indexed)
             .unwrap_or_default();
         let tags = body.get("tags").and_then(Value::as_array);
         tags.is_some_and(|tags| {

@@ -58,12 +58,22 @@ pub fn differences(
         false => requests.chunks(1).rev().collect(),
     };
     let (mut done, all) = (0, requests.len());
+    let mut max_size = usize::MAX;
     while let Some(batch) = pending.pop() {
+        if size(batch) > max_size
+            && let Some((first, second)) = split(batch)
+        {
+            pending.extend([second, first]);
+            continue;
+        }
+
         if let Err(error) = send(batch, state, options) {
             if let ApplyError::TooLarge(_) = error
-                && let Some((first, second)) = split(batch)
+                && split(batch).is_some()
             {
-                pending.extend([second, first]);
+                // The node may only notice it after much work, so no similar batch is sent again.
+                max_size = size(batch) / 4 * 3;
+                pending.push(batch);
                 continue;
             }
             progress.finish();
@@ -100,6 +110,12 @@ pub fn differences(
     Ok(None)
 }
 
+/// The approximate size of a batch, in bytes.
+fn size(batch: &RequestBatch) -> usize {
+    let requests = batch.iter().map(|(_, request)| request);
+    requests.map(|it| it.path.len() + it.body.len()).sum()
+}
+
 /// Splits a batch near its middle: between two stages if it has several, and never within a unit.
 fn split(batch: &RequestBatch) -> Option<(&RequestBatch, &RequestBatch)> {
     let borders = (1..batch.len()).filter(|&at| batch[at - 1].0 != batch[at].0);
@@ -116,11 +132,7 @@ fn send(
     options: ApplyOptions,
 ) -> Result<(), ApplyError> {
     if let ([(_, request)], false) = (batch, state.has_batch) {
-        let text = match &request.body {
-            Value::Null => String::new(),
-            body => body.to_string(),
-        };
-        let response = call(state, request.method, &request.path, &text)?;
+        let response = call(state, request.method, &request.path, &request.body)?;
         if response.status == 204 {
             return Ok(());
         }
@@ -129,15 +141,8 @@ fn send(
             .map(drop)
             .map_err(|error| ApplyError::Rejected(error.to_string()));
     }
-    let requests = batch.iter().map(|(_, request)| request).map(
-        |request| json!({"method": request.method, "path": request.path, "body": request.body}),
-    );
-    let mut body = json!({"requests": requests.collect::<Vec<_>>(), "results": false});
-    if batch.iter().any(|(_, request)| request.has_hash) {
-        body["transform"] = false.into();
-    }
     let path = format!("/batch{}", options.query());
-    let response = call(state, "POST", &path, &body.to_string())?;
+    let response = call(state, "POST", &path, &batch_body(batch))?;
     let Err(error) = response.json("POST /batch") else {
         return Ok(());
     };
@@ -168,6 +173,25 @@ fn send(
         )),
         None => ApplyError::Rejected(error.to_string()),
     })
+}
+
+/// The body of `POST /batch`.
+fn batch_body(batch: &RequestBatch) -> String {
+    let transform = batch.iter().all(|(_, request)| !request.has_hash);
+    let mut text = format!(r#"{{"results":false,"transform":{transform},"requests":["#);
+    for (at, (_, request)) in batch.iter().enumerate() {
+        let separator = if at == 0 { "" } else { "," };
+        let (method, path) = (request.method, Value::from(request.path.as_str()));
+        let body = if request.body.is_empty() {
+            "null"
+        } else {
+            &request.body
+        };
+        text.push_str(&format!(
+            r#"{separator}{{"method":"{method}","path":{path},"body":{body}}}"#
+        ));
+    }
+    text + "]}"
 }
 
 fn call(

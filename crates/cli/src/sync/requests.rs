@@ -19,7 +19,8 @@ use super::route_order::{CREATED_AT, sent_time};
 pub struct ApplyRequest {
     pub method: &'static str,
     pub path: String,
-    pub body: Value,
+    /// JSON text, which takes a fraction of the memory of a tree. Empty if there is no body.
+    pub body: String,
     /// Whether the body has the hash of a password that isn't known.
     pub has_hash: bool,
 }
@@ -57,7 +58,7 @@ pub fn requests(
                 continue;
             }
             add(match other_values(&holder, row) {
-                Some(values) => ApplyRequest::new("PATCH", element(&holder), values.into()),
+                Some(values) => ApplyRequest::new("PATCH", element(&holder), Some(values.into())),
                 None => {
                     pending.remove(&key(&holder));
                     deleted.insert(key(&holder));
@@ -66,11 +67,7 @@ pub fn requests(
             });
         }
         let is_new = is_deleted || matches!(difference, RowDifference::Created(_));
-        let mut request = ApplyRequest::write(row, is_new, file);
-        if let Some(time) = sent_time(difference) {
-            request.body[CREATED_AT] = time;
-        }
-        add(request);
+        add(ApplyRequest::write(difference, is_new, file));
     }
     requests
 }
@@ -96,19 +93,20 @@ fn other_values(holder: &Row, row: &Row) -> Option<Object> {
 }
 
 impl ApplyRequest {
-    fn new(method: &'static str, path: String, body: Value) -> Self {
+    fn new(method: &'static str, path: String, body: Option<Value>) -> Self {
         Self {
             method,
             path,
-            body,
+            body: body.as_ref().map_or_else(String::new, Value::to_string),
             has_hash: false,
         }
     }
 
-    fn write(row: &Row, is_new: bool, file: &StateFile) -> Self {
+    fn write(difference: &RowDifference, is_new: bool, file: &StateFile) -> Self {
+        let row = difference.row();
         if row.schema.name == ConsumerGroupConsumer::entity().name {
             let body = json!({"consumer": parent(row, "consumer")});
-            return Self::new("POST", collection(row), body);
+            return Self::new("POST", collection(row), Some(body));
         }
         let mut body = body(row);
         let mut is_patch = row.schema.name == Target::entity().name;
@@ -125,6 +123,10 @@ impl ApplyRequest {
             // PATCH keeps what isn't sent
             body.entry("tags").or_insert(Value::Null);
         }
+        if let Some(time) = sent_time(difference) {
+            body.insert(CREATED_AT.to_owned(), time);
+        }
+
         let has_hash = file.has_hashes && has_hash(row, &body);
         let (method, path) = match is_new {
             true => ("POST", collection(row)),
@@ -133,12 +135,12 @@ impl ApplyRequest {
         };
         Self {
             has_hash,
-            ..Self::new(method, path, body.into())
+            ..Self::new(method, path, Some(body.into()))
         }
     }
 
     fn delete(row: &Row) -> Self {
-        Self::new("DELETE", element(row), Value::Null)
+        Self::new("DELETE", element(row), None)
     }
 }
 
@@ -231,7 +233,7 @@ mod tests {
             let (name, id) = path.split_once('/').unwrap_or((path, ""));
             let entity = entity(name).expect("an entity");
             let key = RowKey::Id(id.parse().unwrap_or_default());
-            let input = request.body.as_object().cloned().unwrap_or_default();
+            let input = serde_json::from_str(&request.body).unwrap_or_default();
             let change = match request.method {
                 "POST" => Change::Create { entity, input },
                 "PUT" => Change::Upsert {
