@@ -35,6 +35,7 @@ mod log_servers;
 mod long_requests;
 mod lua;
 mod many_budgets;
+mod mcp_lists;
 mod mirrors;
 mod oauth2;
 mod opa;
