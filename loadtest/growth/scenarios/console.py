@@ -23,7 +23,11 @@ PAGES = [
             "/routes?total=only": '"total"',
         },
     ),
-    ("The traffic in the list of routes", LINEAR, {"/series?of=route&from=1h&size=900&step=300&measure=requests,failed,unanswered": "route-"}),
+    (
+        "The traffic in the list of routes",
+        LINEAR,
+        {"/series?of=route&from=1h&size=900&step=300&measure=requests,failed,unanswered": "route-"},
+    ),
     (
         "A route",
         CONSTANT,

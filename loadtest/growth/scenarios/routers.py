@@ -10,18 +10,22 @@ from ..entities import in_random_order, plugin, word
 from ..node import Node
 from ..scenario import CONSTANT, LINEAR, Row, Scenario, repeat
 
+FLAVORS = ("traditional", "traditional_compatible", "expressions")
+
 
 @dataclass(frozen=True)
 class RouteKind:
     """In all texts, `NAME` stands for what is different in each route."""
 
     name: str
-    # The route in the traditional flavors, and in the flavor `expressions`, if they can express it.
-    fields: Json | None
-    expression: str | None
+    # The route in the traditional flavors, and its expression in the third one.
+    fields: Json
+    expression: str
     # A request that it matches.
     path: str
     headers: dict[str, str] = field(default_factory=dict)
+    # The flavors that can express it.
+    flavors: tuple[str, ...] = FLAVORS
 
 
 def regex_kind(name: str, regex: str, path: str) -> RouteKind:
@@ -35,7 +39,7 @@ KINDS = [
     regex_kind("word-class", r"/api/v\d+/(?<a>\w+)/NAME/(?<b>\w+)$", "/api/v2/acme/NAME/7"),
     regex_kind("ingress-nginx", "/NAME(/|$)(.*)", "/NAME/orders"),
     regex_kind("any-case", "/(?i)shop/NAME(/|$)(.*)", "/Shop/NAME/orders"),
-    RouteKind("look-ahead", {"paths": [r"~/v\d+/NAME/(?!internal)"]}, None, "/v1/NAME/orders"),
+    RouteKind("look-ahead", {"paths": [r"~/v\d+/NAME/(?!internal)"]}, "", "/v1/NAME/orders", flavors=("traditional",)),
     RouteKind(
         "header",
         {"paths": ["/api"], "headers": {"x-tenant": ["NAME"]}},
@@ -50,7 +54,7 @@ KINDS = [
         "/api",
         {"X-Client": "NAME/12"},
     ),
-    RouteKind("query", None, 'http.path == "/rpc" && http.queries.action == "NAME"', "/rpc?action=NAME"),
+    RouteKind("query", {}, 'http.path == "/rpc" && http.queries.action == "NAME"', "/rpc?action=NAME", flavors=("expressions",)),
 ]
 
 
@@ -81,12 +85,11 @@ def among_routes(kind: RouteKind, fields: Json, node: Node, count: int) -> Itera
 
 
 def scenarios() -> Iterator[Scenario]:
-    for flavor in ("traditional", "traditional_compatible", "expressions"):
-        settings = {"router_flavor": flavor, "allow_debug_header": "on"}
-        for kind in KINDS:
-            expression = {"expression": kind.expression} if kind.expression else None
-            if fields := expression if flavor == "expressions" else kind.fields:
-                yield Scenario(f"router/{flavor}/{kind.name}", 200, "routes", partial(among_routes, kind, fields), settings)
+    for kind in KINDS:
+        for flavor in kind.flavors:
+            fields = {"expression": kind.expression} if flavor == "expressions" else kind.fields
+            settings = {"router_flavor": flavor, "allow_debug_header": "on"}
+            yield Scenario(f"router/{flavor}/{kind.name}", 200, "routes", partial(among_routes, kind, fields), settings)
 
 
 SCENARIOS = list(scenarios())
