@@ -26,7 +26,7 @@ pub mod disk_cache {
 /// Changes entities from a plugin, for example when it issues a token.
 pub mod entities {
     pub use troop_runtime::services::entities::{
-        Entities, EntityChange, EntityError, EntityFuture, EntityWriter,
+        ClaimError, ClaimFuture, Entities, EntityChange, EntityError, EntityFuture, EntityWriter,
     };
 }
 

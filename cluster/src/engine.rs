@@ -8,6 +8,7 @@ mod arrivals;
 mod batch;
 mod claims;
 mod closing;
+mod exclusive;
 mod lifecycle;
 mod min_time;
 mod origin;
@@ -26,8 +27,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 
 pub use origin::{OriginRules, OwnEntities};
 pub use peers::CLOCK_STABLE_AFTER_ALONE;
@@ -48,6 +49,7 @@ use arrivals::Arrivals;
 use batch::{Batch, Job, JobQueue};
 use claims::{ClaimRound, ValueReservation};
 use closing::Closing;
+use exclusive::Confirmation;
 use min_time::MinTime;
 use peers::{PeerInfo, is_recent};
 use quarantine::Suspects;
@@ -97,6 +99,7 @@ pub struct Engine {
     seen: VersionVector,
     inflight: Option<Batch>,
     rounds: BTreeMap<u64, ClaimRound>,
+    confirmations: BTreeMap<u64, Confirmation>,
     reservations: HashMap<UniqueValue, ValueReservation>,
     unacknowledged: BTreeMap<u64, UnacknowledgedWrite>,
     pushes: UnackedPushes,
@@ -183,6 +186,7 @@ impl Engine {
             seen: VersionVector::of(replica.stamps().chain(stored.meta.last_write)),
             inflight: None,
             rounds: BTreeMap::new(),
+            confirmations: BTreeMap::new(),
             reservations: HashMap::new(),
             unacknowledged: BTreeMap::new(),
             pushes: UnackedPushes::default(),

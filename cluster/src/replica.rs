@@ -218,6 +218,12 @@ impl Replica {
         Some(owner.key.clone())
     }
 
+    /// The record that would own a value without the record with this key.
+    pub fn owner_except(&self, value: &UniqueValue, key: &RecordKey) -> Option<RecordKey> {
+        let (_, owner) = self.index.owner(&self.table, value, self.table.find(key))?;
+        Some(owner.key.clone())
+    }
+
     /// Everything that is in effect, in the format of the specification.
     pub fn effective(&self) -> Effective {
         let mut effective = Effective::default();

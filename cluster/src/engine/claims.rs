@@ -113,8 +113,7 @@ impl Engine {
             let current = version_claim(&wanted.key, self.replica.version(&wanted.key));
             return (current.value > wanted.value).then(|| wanted.key.clone());
         }
-        let owner = self.replica.owner(&value(wanted));
-        owner.filter(|owner| *owner != wanted.key)
+        self.replica.owner_except(&value(wanted), &wanted.key)
     }
 
     /// Reserves the new values of a write and asks the peers about them. Fails as soon as a value
@@ -263,6 +262,9 @@ impl Engine {
         taken: &[TakenValue],
         now: Now,
     ) {
+        if self.handle_confirmation(from, round, taken, now) {
+            return;
+        }
         if let Some((first, open)) = self.rounds.range_mut(..=round).next_back()
             && open.missing.remove(&(from, round))
             && let Some(start) = open.parts.get((round - first) as usize)
@@ -298,6 +300,18 @@ impl Engine {
                 self.respond(round.write.ticket, response);
                 continue;
             }
+
+            // A record that can't be confirmed would only keep others from getting the value.
+            let silent: BTreeSet<NodeId> = round.missing.iter().map(|(peer, _)| *peer).collect();
+            if round.write.acks == Acks::Exclusive
+                && !self.is_majority_with(|node| self.is_live(node) && !silent.contains(&node))
+            {
+                self.cancel_claim(&round.write);
+                let response = EngineResponse::Rejected(Rejection::NoMajority);
+                self.respond(round.write.ticket, response);
+                continue;
+            }
+
             for value in &round.write.reserved {
                 if let Some(reservation) = self
                     .reservations
@@ -307,7 +321,6 @@ impl Engine {
                     reservation.round = None;
                 }
             }
-            let silent: BTreeSet<NodeId> = round.missing.iter().map(|(peer, _)| *peer).collect();
             round.write.silent_peers += silent.len();
             self.queue.push(Job::Write(round.write));
         }

@@ -48,6 +48,7 @@ impl Engine {
             && self.session.is_none()
             && self.stale_for.is_none()
             && self.rounds.is_empty()
+            && self.confirmations.is_empty()
             && self.unacknowledged.is_empty()
             && self.barriers.is_empty()
             && self.arrivals.is_empty()
@@ -63,6 +64,7 @@ impl Engine {
         self.last_median_offset = self.median_offset();
         self.update_min_time(now);
         self.finish_claim_rounds(now);
+        self.finish_confirmations(now);
         self.drop_expired_reservations(now);
         self.abandon_late_pushes(now);
         self.arrivals.drop_late(now);

@@ -302,6 +302,10 @@ pub enum Acks {
     /// Of the live nodes.
     Majority,
     All,
+    /// A majority of all members must confirm that no other record has the write's unique value. Of
+    /// such writes for one value, at most one succeeds while their records exist. The write must
+    /// create one record, whose first unique value counts.
+    Exclusive,
 }
 
 /// The state that a node publishes through gossip.
@@ -506,6 +510,8 @@ pub enum Rejection {
     /// How far half of the clocks are ahead of the other half, in milliseconds.
     #[error("the nodes' clocks differ by {} s; check the time on each node", seconds(*.0))]
     ClocksDiffer(u64),
+    #[error("a majority of the cluster's members is unreachable")]
+    NoMajority,
     #[error("too many pending changes")]
     Busy,
     #[error("{0} was changed by someone else")]

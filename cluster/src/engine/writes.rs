@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::claims::version_claim;
+use super::exclusive::{ExclusiveValue, only_value};
 use super::*;
 use crate::clock::Stamp;
 use crate::record::{Claim, MAX_BODY, MAX_LINKS, Record, RecordFields};
@@ -72,6 +73,8 @@ pub(super) struct UnacknowledgedWrite {
     pending: Vec<NodeId>,
     /// Number of peers that may still acknowledge it.
     open: usize,
+    /// The value that a majority must then confirm.
+    exclusive: Option<ExclusiveValue>,
 }
 
 impl UnacknowledgedWrite {
@@ -160,6 +163,15 @@ impl Engine {
         }
         if let Some(rejection) = too_large(&drafts) {
             return self.respond(ticket, EngineResponse::Rejected(rejection));
+        }
+        if acks == Acks::Exclusive {
+            if only_value(&drafts).is_none() || self.new_values(&drafts).is_empty() {
+                let reason = "an exclusive write needs one new record and value".to_owned();
+                return self.respond(ticket, EngineResponse::Rejected(Rejection::Invalid(reason)));
+            }
+            if !self.is_majority_with(|node| self.is_live(node)) {
+                return self.respond(ticket, EngineResponse::Rejected(Rejection::NoMajority));
+            }
         }
         let max = self.config.max_queued;
         if self.queue.is_full() || self.rounds.len() >= max || self.unacknowledged.len() >= max * 4
@@ -342,7 +354,7 @@ impl Engine {
             let wanted = match write.acks {
                 Acks::None => 1,
                 Acks::Nodes(nodes) => nodes,
-                Acks::Majority => members / 2 + 1,
+                Acks::Majority | Acks::Exclusive => members / 2 + 1,
                 Acks::All => members,
             };
             let versions = own
@@ -352,7 +364,12 @@ impl Engine {
             let here = !own.iter().any(|record| unusable.contains(&record.key));
             records.extend(own);
             let (silent_peers, deadline) = (write.silent_peers, write.deadline);
+            let exclusive = (write.acks == Acks::Exclusive).then(|| ExclusiveValue {
+                wanted: only_value(&write.drafts).expect("the write was checked"),
+                claimed_at: write.claimed_at.expect("its value is new"),
+            });
             let wait = UnacknowledgedWrite {
+                exclusive,
                 versions,
                 applied: usize::from(here),
                 members,
@@ -544,19 +561,21 @@ impl Engine {
                 members,
                 silent_peers,
                 pending,
+                exclusive,
                 ..
             }) = self.unacknowledged.remove(&ticket)
             {
-                self.respond(
-                    ticket,
-                    EngineResponse::Written {
-                        versions,
-                        applied,
-                        members,
-                        silent_peers,
-                        pending,
-                    },
-                );
+                let written = EngineResponse::Written {
+                    versions,
+                    applied,
+                    members,
+                    silent_peers,
+                    pending,
+                };
+                match exclusive {
+                    Some(value) => self.start_confirmation(ticket, value, written, now),
+                    None => self.respond(ticket, written),
+                }
             }
         }
     }

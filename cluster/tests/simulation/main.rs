@@ -4,6 +4,7 @@
 
 mod simulator;
 
+use cluster::engine::Acks;
 use simulator::{Cost, Simulation, SimulationOptions};
 
 fn setting(name: &str) -> Option<u64> {
@@ -73,6 +74,12 @@ mod long {
 
     #[test]
     #[ignore = "takes minutes"]
+    fn at_most_one_exclusive_write_succeeds_in_many_more_schedules() {
+        super::check_exclusive_writes(2_000);
+    }
+
+    #[test]
+    #[ignore = "takes minutes"]
     fn nodes_converge_in_many_more_schedules() {
         super::check_schedules(2_000);
     }
@@ -103,6 +110,51 @@ fn check_schedules(default_schedules: u64) {
             .collect::<Vec<_>>()
             .join("\n")
     );
+}
+
+fn winners(seed: u64, acks: Acks) -> Vec<usize> {
+    Simulation::new(seed, SimulationOptions::any(seed)).winners_under_faults(acks)
+}
+
+fn check_exclusive_writes(default_schedules: u64) {
+    let first = setting("CLUSTER_SEED").unwrap_or(0);
+    let schedules = setting("CLUSTER_SCHEDULES").unwrap_or(default_schedules);
+
+    let mut successes = 0;
+    for seed in first..first + schedules {
+        let winners = winners(seed, Acks::Exclusive);
+        assert!(winners.iter().all(|count| *count <= 1), "seed {seed}");
+        successes += winners.iter().sum::<usize>();
+    }
+    assert!(successes > 0);
+}
+
+#[test]
+fn at_most_one_exclusive_write_succeeds_whatever_fails() {
+    check_exclusive_writes(30);
+
+    // These schedules must be hard enough to give a value to two ordinary writes.
+    let has_several = |seed| winners(seed, Acks::Majority).iter().any(|count| *count > 1);
+    assert!((0..30).any(has_several));
+}
+
+#[test]
+fn one_exclusive_write_succeeds_in_the_majority_and_none_without_one() {
+    for seed in 0..5 {
+        for (nodes, minority, expected) in [(1, 0, 1), (3, 0, 1), (3, 1, 1), (5, 2, 1), (4, 2, 0)] {
+            let options = SimulationOptions {
+                nodes,
+                ..SimulationOptions::quiet()
+            };
+            let winners = Simulation::new(seed, options).winners_beside(minority);
+            assert_eq!(
+                winners.len(),
+                expected,
+                "seed {seed}, {minority} of {nodes}"
+            );
+            assert!(winners.iter().all(|node| *node >= minority));
+        }
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod autoscaling;
 mod checks;
 mod clients;
 mod costs;
+mod exclusive;
 mod faults;
 mod locks;
 mod options;

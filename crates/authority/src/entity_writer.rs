@@ -2,13 +2,21 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use cluster::engine::Acks;
 use schema::Object;
 use troop_catalog::condition::{EntityTags, Precondition};
 use troop_catalog::{Change, RowKey};
-use troop_runtime::services::entities::{EntityChange, EntityError, EntityFuture, EntityWriter};
+use troop_plugin::entities;
+use troop_runtime::services::entities::{
+    ClaimError, ClaimFuture, EntityChange, EntityError, EntityFuture, EntityWriter,
+};
 
 use crate::{Authority, ChangeOrigin, ChangeSource, WriteConcern};
+
+/// How long a claim waits for a majority to store it.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct PluginChanges(pub Arc<dyn Authority>);
 
@@ -28,6 +36,31 @@ impl EntityWriter for PluginChanges {
                 Ok(_) => Ok(()),
                 Err(error) if error.is_missing_entity() => Err(EntityError::Missing),
                 Err(error) => Err(EntityError::Failed(error.to_string())),
+            }
+        })
+    }
+
+    /// A claim is a row of `sessions` whose unique `session_id` has the key. A store or PostgreSQL
+    /// rejects a second one. In a cluster, an exclusive write does.
+    fn claim(&self, key: String, lifetime: Duration) -> ClaimFuture<'_> {
+        let change = Change::Create {
+            entity: entities::entity("sessions").expect("the plugin `session` is included"),
+            input: Object::from_iter([
+                ("session_id".to_owned(), format!("claim.{key}").into()),
+                ("ttl".to_owned(), lifetime.as_secs().max(1).into()),
+            ]),
+        };
+        let origin = ChangeOrigin::new(ChangeSource::Plugin, None);
+        let concern = WriteConcern {
+            acks: Acks::Exclusive,
+            timeout: CLAIM_TIMEOUT,
+        };
+
+        Box::pin(async move {
+            match self.0.decide(change, origin, concern).await {
+                Ok(_) => Ok(()),
+                Err(error) if error.is_unique_violation() => Err(ClaimError::Taken),
+                Err(error) => Err(ClaimError::Undecided(error.to_string())),
             }
         })
     }
@@ -113,6 +146,15 @@ mod tests {
             entity: Consumer::entity(),
             id: Uuid::from_u128(id),
         }
+    }
+
+    #[actix_rt::test]
+    async fn a_key_is_claimed_once() {
+        let writer = PluginChanges(Arc::new(MemoryAuthority::default()));
+        let claim = |key: &str| writer.claim(key.to_owned(), Duration::from_secs(60));
+        assert_eq!(claim("a").await, Ok(()));
+        assert_eq!(claim("a").await, Err(ClaimError::Taken));
+        assert_eq!(claim("b").await, Ok(()));
     }
 
     #[actix_rt::test]

@@ -16,7 +16,9 @@ use troop_authority::{Authority, ChangeOrigin, WriteConcern, WriteReceipt};
 use troop_catalog::{Change, RowKey, WriteError, Written, is_access_control};
 use troop_model::{Certificate, RbacEndedSession};
 use troop_plugin::entities;
-use troop_runtime::services::entities::{EntityChange, EntityError, EntityFuture, EntityWriter};
+use troop_runtime::services::entities::{
+    ClaimError, ClaimFuture, EntityChange, EntityError, EntityFuture, EntityWriter,
+};
 use uuid::Uuid;
 
 use crate::connection::CallError;
@@ -26,6 +28,8 @@ use crate::wire::{split_head, with_head};
 
 /// The call is a [`WriteRequest`], and the response is a [`WriteOutcome`].
 pub const WRITE: &str = "entities.write";
+/// The call is a [`ClaimRequest`], and the response says whether the claim was won.
+pub const CLAIM: &str = "entities.claim";
 /// Why a read-only follower's writes and admin calls fail.
 pub const READ_ONLY: &str = "this follower is read-only";
 
@@ -38,6 +42,12 @@ pub struct WriteRequest {
     pub changes: Vec<(String, PassedChange)>,
     /// The address of the client that has caused them.
     pub client: Option<IpAddr>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ClaimRequest {
+    pub key: String,
+    pub seconds: u64,
 }
 
 /// An [`EntityChange`] without its entity.
@@ -60,6 +70,8 @@ pub enum WriteOutcome {
 
 /// Makes the writes of followers with the member's own `writer`.
 pub fn accept_writes(followers: &Arc<Followers>, writer: Arc<dyn EntityWriter>) {
+    accept_claims(followers, Arc::clone(&writer));
+
     let member = Arc::clone(followers);
     followers.on_call(WRITE, move |follower, body| {
         let checked = check(follower, &body);
@@ -75,6 +87,24 @@ pub fn accept_writes(followers: &Arc<Followers>, writer: Arc<dyn EntityWriter>) 
                 Err(EntityError::Failed(reason)) => return Err(reason),
             };
             Ok(with_head(&outcome, &[]))
+        }
+    });
+}
+
+fn accept_claims(followers: &Arc<Followers>, writer: Arc<dyn EntityWriter>) {
+    followers.on_call(CLAIM, move |follower, body| {
+        let (is_read_only, writer) = (follower.is_read_only, Arc::clone(&writer));
+        let request = split_head::<ClaimRequest>(&body).map(|(request, _)| request);
+
+        async move {
+            if is_read_only {
+                return Err(READ_ONLY.to_owned());
+            }
+            let ClaimRequest { key, seconds } = request.map_err(|error| error.to_string())?;
+            match writer.claim(key, Duration::from_secs(seconds)).await {
+                Err(ClaimError::Undecided(reason)) => Err(reason),
+                outcome => Ok(with_head(&outcome.is_ok(), &[])),
+            }
         }
     });
 }
@@ -124,6 +154,18 @@ fn is_permitted(entity: &EntitySchema, change: &PassedChange) -> bool {
 pub struct MemberAuthority(pub Arc<MemberLink>);
 
 impl MemberAuthority {
+    /// Whether the claim was won. The error says why that is unknown.
+    async fn pass_claim_on(&self, request: ClaimRequest) -> Result<bool, String> {
+        let Some((member, _stays)) = self.0.member_for_change().await else {
+            return Err(self.0.why_not_connected());
+        };
+
+        let response = member.call(CLAIM, with_head(&request, &[]), WRITE_TIMEOUT);
+        let response = response.await.map_err(reason_of)?;
+        let (has_won, _) = split_head(&response).map_err(|error| error.to_string())?;
+        Ok(has_won)
+    }
+
     async fn write(&self, request: WriteRequest) -> Result<(), EntityError> {
         let link = &self.0;
         if link.is_read_only() {
@@ -134,10 +176,10 @@ impl MemberAuthority {
         };
 
         let response = member.call(WRITE, with_head(&request, &[]), WRITE_TIMEOUT);
-        let response = response.await.map_err(|error| match error {
-            CallError::Refused(reason) => EntityError::Failed(reason),
-            error => EntityError::Failed(format!("cannot pass the change on: {error}")),
-        })?;
+        let response = response
+            .await
+            .map_err(reason_of)
+            .map_err(EntityError::Failed)?;
         let outcome = split_head(&response).map_err(|error| EntityError::Failed(error.to_string()));
         let (WriteOutcome::Written { position }, _) = outcome? else {
             return Err(EntityError::Missing);
@@ -153,7 +195,23 @@ impl MemberAuthority {
     }
 }
 
+fn reason_of(error: CallError) -> String {
+    match error {
+        CallError::Refused(reason) => reason,
+        error => format!("cannot pass the change on: {error}"),
+    }
+}
+
 impl EntityWriter for MemberAuthority {
+    fn claim(&self, key: String, lifetime: Duration) -> ClaimFuture<'_> {
+        let seconds = lifetime.as_secs();
+        Box::pin(async move {
+            let has_won = self.pass_claim_on(ClaimRequest { key, seconds }).await;
+            let has_won = has_won.map_err(ClaimError::Undecided)?;
+            has_won.then_some(()).ok_or(ClaimError::Taken)
+        })
+    }
+
     fn change(&self, changes: Vec<EntityChange>, client: Option<IpAddr>) -> EntityFuture<'_> {
         let mut passed = Vec::with_capacity(changes.len());
         for change in changes {

@@ -9,7 +9,7 @@ use cluster::id::NodeId;
 use futures_util::future::join;
 use tokio::time::{sleep, timeout};
 use troop_plugin::Services;
-use troop_runtime::services::entities::{EntityChange, EntityFuture, EntityWriter};
+use troop_runtime::services::entities::{ClaimFuture, EntityChange, EntityFuture, EntityWriter};
 use uuid::Uuid;
 
 use super::directory::FollowerDirectory;
@@ -109,6 +109,11 @@ impl WaitingWriter {
 }
 
 impl EntityWriter for WaitingWriter {
+    /// Followers never read claims, so there is nothing to wait for.
+    fn claim(&self, key: String, lifetime: Duration) -> ClaimFuture<'_> {
+        self.writer.claim(key, lifetime)
+    }
+
     fn change(&self, changes: Vec<EntityChange>, client: Option<IpAddr>) -> EntityFuture<'_> {
         Box::pin(async move {
             self.writer.change(changes, client).await?;

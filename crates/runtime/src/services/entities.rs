@@ -8,6 +8,7 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use schema::{EntitySchema, Object};
 use uuid::Uuid;
@@ -45,10 +46,28 @@ pub enum EntityError {
 
 pub type EntityFuture<'a> = Pin<Box<dyn Future<Output = Result<(), EntityError>> + Send + 'a>>;
 
+/// Why a claim wasn't won.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClaimError {
+    #[error("another request has claimed the key")]
+    Taken,
+    /// The key may be unavailable until the claim would have expired.
+    #[error("cannot claim the key: {0}")]
+    Undecided(String),
+}
+
+pub type ClaimFuture<'a> = Pin<Box<dyn Future<Output = Result<(), ClaimError>> + Send + 'a>>;
+
 /// Makes changes. Implemented with the node's authority for configuration changes.
 pub trait EntityWriter: Send + Sync {
     /// See [`Entities::change`].
     fn change(&self, changes: Vec<EntityChange>, client: Option<IpAddr>) -> EntityFuture<'_>;
+
+    /// See [`Entities::claim`].
+    fn claim(&self, _key: String, _lifetime: Duration) -> ClaimFuture<'_> {
+        let reason = "this node stores no claims".to_owned();
+        Box::pin(std::future::ready(Err(ClaimError::Undecided(reason))))
+    }
 }
 
 /// Access to the node's [`EntityWriter`].
@@ -77,6 +96,18 @@ impl Entities {
     pub fn set(&self, writer: Arc<dyn EntityWriter>) {
         if self.writer.set(writer).is_err() {
             tracing::error!("the writer of entities was already set");
+        }
+    }
+
+    /// Wins the right to do something once. Of all requests on all nodes that claim a key within
+    /// `lifetime`, at most one wins, also across crashes and partitions. In a cluster, that takes a
+    /// majority of the members. A claim can't be given back, so a second attempt needs another key.
+    ///
+    /// The key is stored as it is. It must not be secret, and should start with the plugin's name.
+    pub async fn claim(&self, key: String, lifetime: Duration) -> Result<(), ClaimError> {
+        match self.writer.get() {
+            Some(writer) => writer.claim(key, lifetime).await,
+            None => Err(ClaimError::Undecided("the node is starting".to_owned())),
         }
     }
 

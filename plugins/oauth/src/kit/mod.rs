@@ -1,6 +1,7 @@
 //! What only these plugins share.
 
 pub mod access_token;
+pub mod changed_row;
 pub mod key_set;
 pub mod oauth2_token;
 pub mod old_options;

@@ -11,7 +11,9 @@ use troop_plugin::testing::{
     values, via,
 };
 use troop_plugin::{ConfigView, Reply};
-use troop_runtime::services::entities::{EntityChange, EntityError, EntityFuture, EntityWriter};
+use troop_runtime::services::entities::{
+    ClaimFuture, EntityChange, EntityError, EntityFuture, EntityWriter,
+};
 
 use super::*;
 
@@ -27,6 +29,10 @@ const OTHER_SERVICE: &str = "7a0ed5f0-6b50-4c46-a1d5-0a4a3f2c1e15";
 struct RecordedChanges(Mutex<Vec<EntityChange>>);
 
 impl EntityWriter for RecordedChanges {
+    fn claim(&self, _: String, _: std::time::Duration) -> ClaimFuture<'_> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn change(&self, changes: Vec<EntityChange>, _: Option<IpAddr>) -> EntityFuture<'_> {
         self.0.lock().extend(changes);
         Box::pin(async { Ok(()) })
@@ -37,6 +43,10 @@ impl EntityWriter for RecordedChanges {
 struct Unchangeable(EntityError);
 
 impl EntityWriter for Unchangeable {
+    fn claim(&self, _: String, _: std::time::Duration) -> ClaimFuture<'_> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn change(&self, _: Vec<EntityChange>, _: Option<IpAddr>) -> EntityFuture<'_> {
         Box::pin(async { Err(self.0.clone()) })
     }

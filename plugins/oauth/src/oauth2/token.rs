@@ -1,6 +1,7 @@
 //! The token endpoint.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use rand::distr::{Alphanumeric, SampleString};
@@ -11,7 +12,7 @@ use subtle::ConstantTimeEq;
 use troop_kit::auth;
 use troop_kit::auth::header_credentials::user_and_password;
 use troop_plugin::{ConfigView, Exchange, Reply};
-use troop_runtime::services::entities::{EntityChange, EntityError};
+use troop_runtime::services::entities::{ClaimError, EntityChange, EntityError};
 use uuid::Uuid;
 
 use super::endpoint::{self, EndpointError, Parameters, RequestError};
@@ -160,6 +161,7 @@ impl OAuth2 {
             scope: code.scope.as_deref(),
             refreshable: true,
         };
+        self.claim(code.id, invalid_code()).await?;
         let used = delete::<OAuth2AuthorizationCode>(code.id);
         self.issue(x, grant, Some(used), invalid_code()).await
     }
@@ -198,9 +200,28 @@ impl OAuth2 {
             scope: token.scope.as_deref(),
             refreshable: true,
         };
+        self.claim(token.id, invalid_refresh_token()).await?;
         let used = delete::<OAuth2Token>(token.id);
         self.issue(x, grant, Some(used), invalid_refresh_token())
             .await
+    }
+
+    /// Wins the right to use a code or refresh token. Deleting it isn't enough, as both sides of a
+    /// partition could do that.
+    async fn claim(&self, id: Uuid, taken: RequestError) -> Result<(), EndpointError> {
+        // The claim only has to last until the deletion has reached the other members.
+        let lifetime = Duration::from_secs(300);
+        let key = format!("oauth2.{id}");
+        match self.services.entities.claim(key, lifetime).await {
+            Ok(()) => Ok(()),
+            Err(ClaimError::Taken) => Err(taken.into()),
+            Err(error) => Err(self.unavailable(&error)),
+        }
+    }
+
+    fn unavailable(&self, error: &dyn std::error::Error) -> EndpointError {
+        tracing::error!(%error, plugin = %self.id, "cannot store OAuth 2.0 token");
+        Reply::error(503, "Tokens can't be issued at the moment").into()
     }
 
     /// Replaces the access token and keeps the refresh token.
@@ -316,10 +337,7 @@ impl OAuth2 {
         match entities.change(changes, Some(x.client.ip)).await {
             Ok(()) => Ok(()),
             Err(EntityError::Missing) => Err(missing.into()),
-            Err(error) => {
-                tracing::error!(%error, plugin = %self.id, "cannot store OAuth 2.0 token");
-                Err(Reply::error(503, "Tokens can't be issued at the moment").into())
-            }
+            Err(error) => Err(self.unavailable(&error)),
         }
     }
 }

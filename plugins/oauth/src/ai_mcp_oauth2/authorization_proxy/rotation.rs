@@ -6,6 +6,8 @@
 //! Clients also repeat a request when they lose its response, and they refresh from several
 //! processes at once. So for a short grace period, a used token gets the same result again.
 //!
+//! A node claims a token before it asks the provider, so that no other node redeems it too.
+//!
 //! Both facts are rows of `sessions`, which all nodes get and earlier versions can open. Each node
 //! also keeps them in memory, for when it has no database or can't write to it.
 
@@ -18,13 +20,14 @@ use parking_lot::Mutex;
 use schema::{EntityType, Object, Value, json};
 use troop_kit::stored_session::StoredSession;
 use troop_plugin::{Exchange, Services};
-use troop_runtime::services::entities::{EntityChange, EntityError};
+use troop_runtime::services::entities::{ClaimError, EntityChange, EntityError};
 use troop_runtime::shared_results::{SharedResults, result_key};
 use uuid::Uuid;
 
 use super::AuthorizationProxy;
 use super::messages::LoginError;
 use super::sealed::{RotationMark, SealedRefreshToken, SealedRotation, digest};
+use crate::kit::changed_row;
 use crate::kit::provider::current_time;
 
 /// Maximum number of logins whose current number a node keeps in memory.
@@ -33,6 +36,8 @@ const MAX_LOGINS: NonZeroUsize = NonZeroUsize::new(100_000).expect("not zero");
 const MAX_RESULTS: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// How long a client waits for its rotation to be stored.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a token stays unusable if the node that has claimed it crashes.
+const CLAIM_TIME: Duration = Duration::from_secs(60);
 /// The longest `ttl` that a row can have, in seconds.
 const MAX_TTL: u64 = 100_000_000;
 /// The current number of a login that has ended. No token ever has it.
@@ -112,6 +117,7 @@ impl AuthorizationProxy {
         mark: &RotationMark,
     ) -> Result<SealedRotation, LoginError> {
         let resource = &self.resource;
+        let attempt = self.claim_token(x, mark).await?;
         if let Some(rotation) = self.stored_result(x, mark) {
             tracing::debug!(
                 resource,
@@ -134,7 +140,13 @@ impl AuthorizationProxy {
             login: mark.login.clone(),
             number: mark.number + 1,
         };
-        let mut rotation = self.refresh_at_provider(x, token).await?;
+        let mut rotation = match self.refresh_at_provider(x, token).await {
+            Ok(rotation) => rotation,
+            Err(error) => {
+                self.allow_next_attempt(mark, attempt).await;
+                return Err(error);
+            }
+        };
         rotation.next.rotation = Some(next.clone());
 
         let key = result_row(mark);
@@ -147,6 +159,64 @@ impl AuthorizationProxy {
         self.record(x, token, (&next.login, next.number), result)
             .await;
         Ok(rotation)
+    }
+
+    /// Returns when this request may redeem the token, with the number of its attempt, or when the
+    /// token has been used. A node that can't store claims only knows its own requests.
+    async fn claim_token(
+        &self,
+        x: &Exchange,
+        mark: &RotationMark,
+    ) -> Result<Option<u64>, LoginError> {
+        let is_used = || {
+            self.stored_result(x, mark).is_some() || mark.number < self.current_number(&mark.login)
+        };
+        if !self.services.can_change_entities() || is_used() {
+            return Ok(None);
+        }
+
+        // A rejected token must not cost the cluster two writes each time that it is sent.
+        self.reject_if_blocked(x)?;
+        let attempt = self.failed_attempts(mark);
+        let key = format!("{}.{attempt}", result_row(mark));
+        let cause = match self.services.entities.claim(key, CLAIM_TIME).await {
+            Ok(()) => return Ok(Some(attempt)),
+            Err(ClaimError::Taken) => {
+                let has_ended = || is_used() || self.failed_attempts(mark) != attempt;
+                changed_row::wait_for(|| has_ended().then_some(())).await;
+                if is_used() {
+                    return Ok(None);
+                }
+                "another request has claimed the refresh token, but not redeemed it".to_owned()
+            }
+            Err(error) => error.to_string(),
+        };
+
+        let description = "the token can't be refreshed at the moment; try again";
+        let error = LoginError::new("temporarily_unavailable", description);
+        Err(error.with_status(503).because(cause))
+    }
+
+    fn failed_attempts(&self, mark: &RotationMark) -> u64 {
+        let row = stored_row(&self.services, &attempts_row(mark));
+        let attempts = row.and_then(|row| row.data.as_deref()?.parse().ok());
+        attempts.unwrap_or(0)
+    }
+
+    /// Gives the token a new key to claim, after the provider has issued nothing for it.
+    async fn allow_next_attempt(&self, mark: &RotationMark, attempt: Option<u64>) {
+        let Some(attempt) = attempt else { return };
+        let rows = [RotationRow {
+            key: attempts_row(mark),
+            data: (attempt + 1).to_string(),
+            // The row outlasts the token, or two requests could win different attempts.
+            ttl: self.options.refresh_time(),
+        }];
+
+        let written = tokio::time::timeout(WRITE_TIMEOUT, write(&self.services, &rows)).await;
+        if !matches!(written, Ok(Ok(()))) {
+            tracing::warn!("cannot release a refresh token; it works again in a minute");
+        }
     }
 
     /// The number of the login's only unused token, as far as this node knows.
@@ -220,6 +290,11 @@ fn login_row(login: &str) -> String {
 /// The `session_id` of the row with what was issued for a token.
 fn result_row(mark: &RotationMark) -> String {
     format!("mcp-login.{}.{}", mark.login, mark.number)
+}
+
+/// The `session_id` of the row that counts the failed attempts to redeem a token.
+fn attempts_row(mark: &RotationMark) -> String {
+    format!("{}.attempts", result_row(mark))
 }
 
 /// Nodes that write the same row at once must not create two.

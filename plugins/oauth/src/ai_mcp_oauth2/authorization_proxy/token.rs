@@ -234,6 +234,10 @@ impl AuthorizationProxy {
         tokens(&response, unix_time(x), false)
     }
 
+    pub(super) fn reject_if_blocked(&self, x: &Exchange) -> Result<(), LoginError> {
+        auth::reject_if_blocked(x, &self.services).map_err(too_many_failures)
+    }
+
     /// Redeems a grant unless too many of the client's grants were rejected. All clients share the
     /// provider's limits for the gateway, so one must not use them up.
     async fn limit_failures(
@@ -241,7 +245,7 @@ impl AuthorizationProxy {
         x: &Exchange,
         redeeming: impl Future<Output = Result<OidcTokens, ProviderError>>,
     ) -> Result<OidcTokens, LoginError> {
-        auth::reject_if_blocked(x, &self.services).map_err(too_many_failures)?;
+        self.reject_if_blocked(x)?;
 
         let issued = redeeming.await;
         if matches!(issued, Err(ProviderError::Rejected(_))) {
