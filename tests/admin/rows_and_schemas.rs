@@ -95,6 +95,10 @@ pub fn samples() -> Vec<(&'static str, Value)> {
         ),
         ("sessions", json!({"id": 21, "session_id": "s"})),
         (
+            "user_connections",
+            json!({"id": 43, "route": parent(5), "user": "u", "server": "s", "data": "d"}),
+        ),
+        (
             "mtls_auth_credentials",
             json!({"id": 22, "consumer": parent(6), "subject_name": "bob"}),
         ),
@@ -122,6 +126,10 @@ pub fn samples() -> Vec<(&'static str, Value)> {
         }
         samples.push(("plugins", row));
     }
+    let approval = json!({"id": 44, "plugin": parent(100), "rule_plugin": "p", "nonce": "n",
+        "caller": "c", "caller_id": "c", "tool": "t", "arguments": "{}", "digest": "d",
+        "approvers": ["a"]});
+    samples.push(("mcp_approvals", approval));
     for (_, row) in &mut samples {
         row["id"] = Uuid::from_u128(row["id"].as_u64().expect("a number").into())
             .to_string()
@@ -168,6 +176,8 @@ fn config(plugin: &str) -> Value {
         "upstream-jwt" => json!({"key_set": "gateway", "kid": "first"}),
         "upstream-oauth" => json!({"oauth": {"token_endpoint": "http://127.0.0.1:1/token",
             "client_id": "troop", "client_secret": "s"}}),
+        "user-login" => json!({"resource": "http://127.0.0.1:1/mcp", "client_id": "troop",
+            "issuer": "http://127.0.0.1:1", "secrets": ["s".repeat(32)]}),
         "opa" => json!({"opa_path": "/v1/data/a"}),
         "openid-connect" => json!({"issuer": "https://id.test"}),
         "opentelemetry" => json!({"traces_endpoint": "http://traces.test/"}),

@@ -33,6 +33,8 @@ fn acting_plugins(server: &Upstream, service: &Value) -> Vec<(&'static str, Valu
     let mirror = json!({"mirrors": [{"service": service["id"]}]});
     let processors = json!({"processors": [{"service": service["id"]}]});
     let code = json!({"access": ["kong.response.exit(200)"]});
+    let login =
+        json!({"resource": url, "issuer": url, "client_id": "a", "secrets": ["s".repeat(32)]});
     let grant = json!({"client": {"auth_method": "none"}, "oauth": {"token_endpoint": url}});
 
     vec![
@@ -60,6 +62,7 @@ fn acting_plugins(server: &Upstream, service: &Value) -> Vec<(&'static str, Valu
         ("route-filters", filters),
         ("upstream-jwt", json!({"mode": "jwks", "key_set": "keys"})),
         ("upstream-oauth", grant),
+        ("user-login", login),
     ]
 }
 

@@ -8,6 +8,7 @@ mod openid_connect;
 mod session;
 mod upstream_jwt;
 mod upstream_oauth;
+mod user_login;
 
 pub use openid_connect::admin_sign_in::IDENTITY_PROVIDER;
 use troop_plugin::Descriptor;
@@ -21,4 +22,5 @@ pub static PLUGINS: &[Descriptor] = &[
     Descriptor::of::<session::Session>(),
     Descriptor::of::<upstream_jwt::UpstreamJwt>(),
     Descriptor::of::<upstream_oauth::UpstreamOAuth>(),
+    Descriptor::of::<user_login::UserLogin>(),
 ];

@@ -74,6 +74,7 @@ RESTRICTING = [
     Case("forward-auth"),
     Case("ip-restriction", {"deny": ["127.0.0.1"]}),
     Case("opa", {"opa_host": "127.0.0.1", "opa_path": "/v1/data/allow"}),
+    Case("user-login", {"resource": UNUSED, "issuer": UNUSED, "client_id": "troop", "secrets": ["s" * 32]}),
 ]
 
 # The first request gets through, and the second one doesn't.

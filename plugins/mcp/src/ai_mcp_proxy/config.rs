@@ -6,6 +6,7 @@ use schema::types::{HeaderName, Url};
 use schema::{Check, Field, FieldType, Object, Record, RecordType, Value, Violations};
 use serde::{Deserialize, Serialize};
 
+use super::approvals::row::ApprovalOptions;
 use super::arguments::config::RuleConfig;
 use super::renames::Renames;
 use super::resources::ResourceRule;
@@ -73,6 +74,9 @@ pub struct Config {
     /// [Limits](#limits) for tools and methods.
     #[field(optional)]
     pub rate_limiting: LimitsConfig,
+    /// Options for the [approvals](#approvals) that this plugin's rules ask for.
+    #[field(extension)]
+    pub approvals: Option<ApprovalOptions>,
     /// What happens if a tool doesn't match its `digest`: see [pinning](#pinning). Unset: `off`.
     #[field(one_of(&["off", "warn", "enforce"]))]
     pub pinning: Option<Pinning>,

@@ -115,8 +115,9 @@
 //!
 //! A rule matches if the arguments match the JSON Schema (2020-12) in `arguments`, and if `callers`
 //! names the caller as an ACL would. It can omit either. The first matching rule decides with its
-//! `action`, which is `allow` or `deny`. If none matches, the call is denied. The model then gets a
-//! result with `isError` and the reason, and no limit counts the call. A tool can have 100 rules.
+//! `action`: `allow`, `deny` or [`approve`](#approvals). If none matches, the call is denied. The
+//! model then gets a result with `isError` and the reason, and no limit counts the call. A tool can
+//! have 100 rules.
 //!
 //! Say what is allowed where you can. A rule that denies numbers above 100 doesn't match the text
 //! `"500"`, which many servers convert. A condition on a property also holds if that is missing or
@@ -131,6 +132,22 @@
 //! Behind a listener, the rules of both plugins must allow a call, and both see the caller that the
 //! listener's route has identified. As with `deny` lists, a rule that denies some `callers` also
 //! denies those who aren't identified. For a REST tool, use the names of arguments that it lists.
+//!
+//! # Approvals
+//! A rule such as `{action: approve, approvers: [finance]}` holds a call back. The model gets a
+//! link, and `approvals.webhook` gets the request's `id`, `caller`, `tool` and `url`. After an
+//! approval, the same caller can repeat the call with the same arguments, and it runs once.
+//!
+//! Approvers sign in at `<resource>/oauth/approvals`, if the route has `ai-mcp-oauth2` with
+//! `authorization_proxy`. They see the caller and all arguments. Callers can only approve their own
+//! calls if `approvers` has `self`. Operators can list the requests at `/mcp-approvals` of the
+//! Admin API, and decide by setting their `status` to `approved` or `denied`.
+//!
+//! The caller needs a credential, and the arguments can have 64 KiB. A caller can have 20 requests,
+//! and a plugin 10,000. They are stored, and [encrypted](../how-to/encrypt.md) like other secrets.
+//! Without a database, or without a majority of a cluster, the call doesn't run. An approval is
+//! used up even if the call then fails or a limit rejects it. If the server asks the client for
+//! input with a `requestState`, continuing the call needs another approval.
 //!
 //! # Resources
 //! An entry of `resources` has a URI, or a template in which `{name}` stands for a segment and
@@ -372,6 +389,7 @@
 //!
 //! A response that has already begun ends with the error as an event, or else is aborted.
 
+mod approvals;
 mod arguments;
 mod call;
 mod config;
@@ -410,10 +428,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use schema::{Object, Violations};
+use schema::{EntitySchema, EntityType, Object, Violations};
 use serde::Deserialize;
 use troop_http::Method;
 use troop_kit::limits::plans::DeferredQuota;
+use troop_kit::mcp_user::ApproverVisit;
 use troop_model::PluginRow;
 use troop_plugin::endpoint::PluginEndpoints;
 use troop_plugin::enterprise::EnterpriseOptions;
@@ -430,6 +449,8 @@ use troop_plugin::{
 use crate::kit::VERSION_HEADER;
 use crate::kit::error::{RpcResult, shortened};
 use crate::kit::message::ClientMessage;
+use approvals::page::ApprovalsPage;
+use approvals::row::McpApproval;
 use call::{CallState, MAX_PAYLOAD, OpenCall, SavedCall};
 use config::{Config, ProxyMode};
 use listener::McpListener;
@@ -461,6 +482,7 @@ impl Plugin for AiMcpProxy {
         .or(Phases::LOG);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const SERVES_REQUESTS: bool = true;
+    const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[McpApproval::entity];
     const ACCESS_TERMS: Option<AccessTermsOf> = Some(terms::of);
     const CLIENT_TERMS: Option<ClientTermsOf> = Some(terms::for_client);
     const INSPECTION: Option<RouteInspection> = Some(inspection::INSPECTION);
@@ -537,6 +559,17 @@ impl Plugin for AiMcpProxy {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        if let Some(visit) = x.find_shared::<ApproverVisit>() {
+            let sources = self.sources.get(x);
+            let sources = sources.map_err(|error| Reply::error(error.status, error.message))?;
+            let page = ApprovalsPage {
+                x,
+                visit,
+                endpoint: &self.policy,
+                sources: &sources,
+            };
+            return Err(Box::pin(page.respond()).await);
+        }
         if !is_for_endpoint(self.policy.config.mode, x) {
             self.guard_source(x)?;
             if DeferredQuota::of(x).is_some() {
@@ -559,10 +592,9 @@ impl Plugin for AiMcpProxy {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        let is_error = x
-            .error
-            .as_ref()
-            .is_some_and(|e| !response::is_login_error(e));
+        let is_error = x.error.as_ref().is_some_and(|e| {
+            !response::is_login_error(e) && x.find_shared::<ApproverVisit>().is_none()
+        });
         if x.find_shared::<SavedCall>().is_some()
             || is_error && is_for_endpoint(self.policy.config.mode, x)
         {

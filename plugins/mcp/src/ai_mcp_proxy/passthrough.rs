@@ -84,6 +84,18 @@ pub async fn access(
                 .admission(x, &editor.caller)
                 .check_pin(&rules, is_approved)?;
         }
+        if policy.has_argument_rules {
+            let call = ToolCall {
+                message: &message.outline,
+                rest_tool: None,
+                definition: "",
+            };
+            let mut admission = state.admission(x, &editor.caller);
+            let needed = admission.check_arguments([&rules], &call)?;
+            if !needed.is_empty() {
+                Box::pin(admission.use_approvals(&needed, policy, &rules, call.message)).await?;
+            }
+        }
         if message.method == "tools/call" && DeferredQuota::of(x).is_some() {
             Box::pin(plan::charge_call(x, plan::cost(&[rules]))).await?;
         }
@@ -206,15 +218,6 @@ fn check_rights<'a>(
         tracing::debug!(tool = called, "rejected the old name of a renamed MCP tool");
         return Err(RpcError::unknown(primitive, called, message.is_modern()));
     }
-
-    let call = ToolCall {
-        message: &message.outline,
-        rest_tool: None,
-        definition: "",
-    };
-    state
-        .admission(x, caller)
-        .check_arguments([&rules], &call)?;
     Ok(rules)
 }
 

@@ -11,7 +11,7 @@ use super::config::Config;
 use super::{VerifiedClaims, listed_server};
 use crate::kit::key_set::SignedToken;
 use crate::kit::provider::discovery::{Provider, ProviderSource};
-use crate::kit::provider::resource::split_origin;
+use crate::kit::provider::resource::metadata_urls;
 use crate::kit::provider::signatures::{ProviderClaims, invalid_token, other_issuer};
 use crate::kit::provider::{OidcFailure, current_time, unix_time};
 
@@ -117,17 +117,4 @@ pub fn source(issuer: &str, config: &Config) -> ProviderSource {
         lifetime: Duration::from_secs(lifetime.into()),
         pause: REDISCOVERY_PAUSE,
     }
-}
-
-/// Where MCP clients look for a server's metadata. That of OpenID Connect comes first, as it must
-/// name the keys, and that of RFC 8414 needn't.
-fn metadata_urls(issuer: &str) -> Vec<String> {
-    let (origin, path) = split_origin(issuer);
-    let mut urls = vec![
-        format!("{origin}{path}/.well-known/openid-configuration"),
-        format!("{origin}/.well-known/openid-configuration{path}"),
-        format!("{origin}/.well-known/oauth-authorization-server{path}"),
-    ];
-    urls.dedup();
-    urls
 }

@@ -30,7 +30,10 @@
 //! If clients can't register at your provider, as with Entra ID and Okta, set
 //! `authorization_proxy`. They then [register and log in at the gateway](../how-to/mcp-login.md).
 //!
-//! Except for those for the metadata and that login, every request needs a token in
+//! With that option, users can also sign in on two pages below `resource`: `/oauth/connections` for
+//! [user-login](user-login.md), and `/oauth/approvals` for [approvals](ai-mcp-proxy.md#approvals).
+//!
+//! Except for those for the metadata, that login and these pages, every request needs a token in
 //! `Authorization: Bearer`. The token must pass these checks:
 //!
 //! - Its signature is verified with the provider's [keys](openid-connect.md#keys), or
@@ -184,7 +187,7 @@ impl Plugin for AiMcpOAuth2 {
         if let Some(proxy) = &self.authorization_proxy
             && let Some(endpoint) = proxy.endpoint_at(&x.path)
         {
-            return Err(Box::pin(proxy.serve(x, endpoint, self)).await);
+            return Box::pin(proxy.serve(x, endpoint, self)).await;
         }
 
         let failure = match self.authenticate(x).await {
@@ -213,8 +216,27 @@ impl Plugin for AiMcpOAuth2 {
 
 impl AiMcpOAuth2 {
     async fn authenticate(&self, x: &mut Exchange) -> Result<(), OidcFailure> {
+        let (token, verified) = self.verify_request(x).await?;
+        self.accept(x, &token, verified)?;
+
+        if let Some(token_exchange) = &self.token_exchange {
+            let token = Box::pin(token_exchange.exchange(x, &token)).await?;
+            x.request
+                .headers
+                .set("Authorization", format!("Bearer {token}"));
+        }
+        Ok(())
+    }
+
+    /// Makes the user of a verified token the request's client.
+    fn accept(
+        &self,
+        x: &mut Exchange,
+        token: &str,
+        verified: VerifiedClaims,
+    ) -> Result<(), OidcFailure> {
         let (config, locations) = (&self.config, &self.credential_locations);
-        let (token, VerifiedClaims { claims, server }) = self.verify_request(x).await?;
+        let VerifiedClaims { claims, server } = verified;
         let end = claims.get("exp").and_then(Value::as_f64);
         let grant = AccessGrant {
             claims: [Some(claims), None, None, None],
@@ -224,9 +246,18 @@ impl AiMcpOAuth2 {
         };
         let mapping = config.callers.mapping();
         let mut client = mapping.client(x, &grant, None)?;
+        let issuer = &config.resource.authorization_servers[server].0;
+
+        // A token without this claim is named after its application, which has many users.
+        if let Some(proxy) = &self.authorization_proxy
+            && let Some(id) = grant
+                .claim(mapping.credential_claim)
+                .and_then(auth::grant::text)
+        {
+            *x.shared() = proxy.user(issuer, &id);
+        }
         if server > 0 {
             // `sub` is only unique for one issuer
-            let issuer = &config.resource.authorization_servers[server].0;
             client.credential.id = format!("{issuer} {}", client.credential.id);
         }
         let groups = mapping.consumer_groups(x, &grant)?;
@@ -244,15 +275,9 @@ impl AiMcpOAuth2 {
         groups.add_to(x);
         self.replace_credentials(x, &grant);
         *x.shared::<AccessGrant>() = grant;
-        VerifiedLogin::new(Arc::clone(&self.resource_url), &token).set(x);
+        VerifiedLogin::new(Arc::clone(&self.resource_url), token).set(x);
         if matches!(self.verifier, TokenVerifier::Introspection(_)) {
-            revocable::note(x, IntrospectedToken(token.clone()));
-        }
-        if let Some(token_exchange) = &self.token_exchange {
-            let token = Box::pin(token_exchange.exchange(x, &token)).await?;
-            x.request
-                .headers
-                .set("Authorization", format!("Bearer {token}"));
+            revocable::note(x, IntrospectedToken(token.to_owned()));
         }
         Ok(())
     }

@@ -8,3 +8,4 @@ pub mod old_options;
 pub(crate) mod provider;
 pub mod session;
 pub mod upstream_header;
+pub(crate) mod user_login;

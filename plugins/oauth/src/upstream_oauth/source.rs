@@ -171,7 +171,7 @@ impl TokenSource {
         let response = self.http.send_idempotent(request).await;
         let issued = response
             .and_then(|response| tokens(&response, now.as_secs_f64(), false))
-            .map_err(reason_of)?;
+            .map_err(ProviderError::into_reason)?;
 
         let token = &issued.access_token;
         if token.len() > MAX_TOKEN || !token.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
@@ -226,13 +226,4 @@ fn grant_form(grant: &GrantOptions) -> NamedValues {
         }
     }
     form.into_iter().collect()
-}
-
-fn reason_of(error: ProviderError) -> String {
-    match error {
-        ProviderError::Rejected(code) => format!("it has rejected the grant with {code}"),
-        ProviderError::ClientRejected(reason)
-        | ProviderError::Failed(reason)
-        | ProviderError::Unverified { reason, .. } => reason,
-    }
 }

@@ -1,6 +1,7 @@
 //! The configuration of rules, its probable mistakes, and what a change of it means.
 
-use schema::{Field, FieldType, Record, Value};
+use schema::check::at;
+use schema::{Check, Field, FieldType, Object, Record, Value, Violations};
 use serde::Deserialize;
 use troop_plugin::lint::Mistake;
 
@@ -8,6 +9,7 @@ use super::keywords::{compile_strictly, loose_properties};
 use crate::ai_mcp_proxy::config::ToolConfig;
 
 #[derive(Clone, Debug, PartialEq, Deserialize, Record)]
+#[record(check(Check::custom(&["action", "approvers"], check_approvers)))]
 pub struct RuleConfig {
     /// A JSON Schema that the arguments must match. Unset: any arguments.
     #[field(check("schema", check_schema))]
@@ -17,6 +19,9 @@ pub struct RuleConfig {
     pub callers: Option<Vec<String>>,
     /// What happens to a call that matches.
     pub action: RuleAction,
+    /// Who can approve, named as in ACLs. With `self`, callers can confirm their own calls.
+    #[field(len_min(1))]
+    pub approvers: Option<Vec<String>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -24,12 +29,25 @@ pub struct RuleConfig {
 pub enum RuleAction {
     Allow,
     Deny,
+    Approve,
 }
 
 impl FieldType for RuleAction {
     fn field() -> Field {
-        String::field().one_of(&["allow", "deny"])
+        String::field().one_of(&["allow", "deny", "approve"])
     }
+}
+
+fn check_approvers(rule: &Object) -> Result<(), Violations> {
+    let problem = match (
+        at(rule, "action") == "approve",
+        at(rule, "approvers").is_null(),
+    ) {
+        (true, true) => "required for the action 'approve'",
+        (false, false) => "only for the action 'approve'",
+        _ => return Ok(()),
+    };
+    Err(Violations::field("approvers", problem))
 }
 
 fn check_schema(schema: &Value) -> Result<(), String> {

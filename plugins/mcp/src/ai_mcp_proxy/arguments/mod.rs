@@ -7,6 +7,7 @@ mod keywords;
 use schema::Value;
 use troop_json_schema::{JsonSchema, JsonSchemaError, ValidationBudget, matches_request, validate};
 
+use super::approvals::NeededApproval;
 use super::config::AccessList;
 use super::policy::{Admission, Rules};
 use super::rest::RestTool;
@@ -25,6 +26,7 @@ pub struct ArgumentRule {
     /// The callers, as an ACL with the same effect as the rule. `None` matches all callers.
     callers: Option<AccessList>,
     action: RuleAction,
+    approvers: Vec<String>,
 }
 
 /// A call of a tool, with what is known about that tool.
@@ -38,7 +40,7 @@ pub struct ToolCall<'a> {
 impl ArgumentRule {
     pub fn new(config: &RuleConfig) -> Result<Self, String> {
         let callers = config.callers.clone().map(|callers| match config.action {
-            RuleAction::Allow => AccessList {
+            RuleAction::Allow | RuleAction::Approve => AccessList {
                 allow: Some(callers),
                 deny: None,
             },
@@ -52,6 +54,7 @@ impl ArgumentRule {
             schema: schema.transpose()?,
             callers,
             action: config.action,
+            approvers: config.approvers.clone().unwrap_or_default(),
         })
     }
 
@@ -73,18 +76,19 @@ impl ArgumentRule {
 }
 
 impl Admission<'_> {
-    /// Rejects a call unless the rules of each of these plugins allow its arguments.
+    /// Rejects a call unless the rules of each of these plugins allow its arguments. Returns the
+    /// approvals that it needs before it may run.
     pub fn check_arguments<'r, 'p: 'r>(
         &mut self,
         all: impl IntoIterator<Item = &'r Rules<'p>>,
         call: &ToolCall,
-    ) -> RpcResult<()> {
+    ) -> RpcResult<Vec<NeededApproval<'p>>> {
         let all = all.into_iter();
         let mut with_rules = all
             .filter(|rules| !rules.for_arguments().is_empty())
             .peekable();
         let Some(first) = with_rules.peek().copied() else {
-            return Ok(());
+            return Ok(Vec::new());
         };
 
         let text = call.message.raw(Place::Arguments).unwrap_or("{}");
@@ -92,19 +96,26 @@ impl Admission<'_> {
         let arguments = arguments.inspect_err(|_| self.record_rule(first, "deny"))?;
 
         let mut budget = ValidationBudget::default().with_body(text.len());
+        let mut needed = Vec::new();
         for rules in with_rules {
-            if let Err(reason) = decide(rules, self.caller, &arguments, &mut budget) {
+            let rule = decide(rules, self.caller, &arguments, &mut budget).map_err(|reason| {
                 self.record_rule(rules, "deny");
                 let tool = self.called_tool.unwrap_or(rules.name);
                 let message = format!(
                     "The gateway doesn't allow this call of {tool}: {reason}. The call didn't run. \
                      Tell the user, who can ask the gateway's operator for permission."
                 );
-                return Err(RpcError::for_model(403, message));
+                RpcError::for_model(403, message)
+            })?;
+
+            if rule.action == RuleAction::Approve {
+                let (rules, approvers) = (*rules, rule.approvers.as_slice());
+                needed.push(NeededApproval { rules, approvers });
+            } else {
+                self.record_rule(rules, "allow");
             }
-            self.record_rule(rules, "allow");
         }
-        Ok(())
+        Ok(needed)
     }
 
     /// The arguments as the tool gets them.
@@ -133,12 +144,12 @@ impl Admission<'_> {
 }
 
 /// The first matching rule decides. The error tells the model why the call is denied.
-fn decide(
-    rules: &Rules,
+fn decide<'p>(
+    rules: &Rules<'p>,
     caller: &Caller,
     arguments: &Value,
     budget: &mut ValidationBudget,
-) -> Result<(), String> {
+) -> Result<&'p ArgumentRule, String> {
     let mut first_allowed = None;
     for (position, rule) in rules.for_arguments().iter().enumerate() {
         if !rule.is_for(rules, caller) {
@@ -158,7 +169,7 @@ fn decide(
         let number = position + 1;
         tracing::debug!(tool = rules.name, number, "a rule for arguments matches");
         return match rule.action {
-            RuleAction::Allow => Ok(()),
+            RuleAction::Allow | RuleAction::Approve => Ok(rule),
             RuleAction::Deny => Err(format!("rule {number} denies it")),
         };
     }

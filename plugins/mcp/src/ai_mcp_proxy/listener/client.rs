@@ -13,6 +13,7 @@ use troop_kit::auth::grant::{AccessGrant, TokenGroups, VerifiedLogin};
 use troop_kit::auth::is_identity;
 use troop_kit::form;
 use troop_kit::mcp_call::BodyTraceParent;
+use troop_kit::mcp_user::{ConnectionRequired, McpUser};
 use troop_plugin::Exchange;
 use troop_plugin::forwarded::is_forwarded;
 use troop_plugin::inner::{self, InnerError, InnerResponse, InnerRouting};
@@ -238,6 +239,9 @@ impl<'a> Visit<'a> {
             request.shared::<AccessGrant>().clone_from(grant);
             TokenGroups::of(self.x).set(&mut request);
             VerifiedLogin::of(self.x).set(&mut request);
+            if let Some(user) = McpUser::of(self.x) {
+                request.shared::<McpUser>().clone_from(user);
+            }
         }
         if let Some(parent) = self.x.find_shared::<BodyTraceParent>() {
             request.shared::<BodyTraceParent>().clone_from(parent);
@@ -367,6 +371,10 @@ impl<'a> Visit<'a> {
         let response = sent.map_err(RpcError::from)?;
 
         let x = response.exchange();
+        if let Some(ConnectionRequired(link)) = x.find_shared() {
+            return Err(ServerFailure::connection_required(link));
+        }
+
         let status = x.original_status();
         let (kind, mut error) = match status {
             200..300 => return Ok(response),

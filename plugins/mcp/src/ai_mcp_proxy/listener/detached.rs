@@ -5,6 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use troop_http::{Headers, Request};
 use troop_kit::auth::grant::{AccessGrant, TokenGroups, VerifiedLogin};
+use troop_kit::mcp_user::McpUser;
 use troop_plugin::exchange::{Authenticated, ClientInfo, RequestId};
 use troop_plugin::{ConfigView, Exchange, Instance, inner};
 
@@ -28,6 +29,7 @@ pub struct DetachedVisit {
     sent_credentials: Option<SentCredentials>,
     token_groups: TokenGroups,
     login: VerifiedLogin,
+    user: Option<McpUser>,
     pub passed_plugins: SmallVec<[Instance; 2]>,
     policy: Arc<Policy>,
     cache: Arc<ListenerCache>,
@@ -48,6 +50,7 @@ impl DetachedVisit {
             sent_credentials: x.find_shared::<SentCredentials>().cloned(),
             token_groups: TokenGroups::of(x),
             login: VerifiedLogin::of(x),
+            user: McpUser::of(x).cloned(),
             passed_plugins: inner::passed_plugins(x).into(),
             policy: Arc::clone(visit.policy),
             cache: Arc::clone(visit.cache),
@@ -86,6 +89,9 @@ impl DetachedVisit {
             x.shared::<AccessGrant>().clone_from(grant);
             self.token_groups.clone().set(&mut x);
             self.login.clone().set(&mut x);
+        }
+        if let Some(user) = &self.user {
+            x.shared::<McpUser>().clone_from(user);
         }
         if let Some(sent) = &self.sent_credentials {
             x.shared::<SentCredentials>().clone_from(sent);

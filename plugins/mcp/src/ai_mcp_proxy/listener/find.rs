@@ -185,7 +185,13 @@ fn look_up<'n>(
             own_name,
             is_from_template: false,
         })),
-        Ok(_) => Ok(None),
+        Ok(list) => {
+            if let Some(error) = list.connection_error.clone() {
+                let has_name = false;
+                missing.get_or_insert(MissingList { error, has_name });
+            }
+            Ok(None)
+        }
         Err(error) if keeps_name(source, kind, own_name, &error) => {
             Err(MissingList::of_owner(source, error))
         }

@@ -207,6 +207,10 @@ impl Visit<'_> {
 
         let mut admission = state.admission(self.x, caller);
         rights.check(&mut admission)?;
+        if found.list.connection_error.is_some() {
+            return Box::pin(self.call_connect(source)).await;
+        }
+
         let mut inner = InnerSubject::default();
         if let Some(rules) = rights.of_source.filter(|rules| !rules.acls().is_empty()) {
             // A REST tool may use another route of its service, with other plugins.
@@ -222,7 +226,12 @@ impl Visit<'_> {
             rest_tool,
             definition,
         };
-        admission.check_arguments(rights.all(), &call)?;
+        let needed = admission.check_arguments(rights.all(), &call)?;
+        if !needed.is_empty() {
+            let approved =
+                admission.use_approvals(&needed, self.policy, &nearest_rules, call.message);
+            Box::pin(approved).await?;
+        }
 
         if let Some(tool) = rest_tool {
             let source = tool.choose_route(source);

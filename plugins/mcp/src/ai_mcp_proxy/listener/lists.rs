@@ -270,6 +270,13 @@ impl Visit<'_> {
                 owner = owner.filter(|_| !list.is_public);
                 Ok(self.cache.share_list(source.revision, list))
             }
+            // A client keeps the tools that it knows, and gets the link when it calls one.
+            Err(failure) if failure.needs_connection() => {
+                let last = self.last_list(source, kind);
+                let last = last.filter(|list| list.connection_error.is_none());
+                let stand_in = || ServerList::unconnected(source, kind, failure.report(source));
+                Ok(last.unwrap_or_else(|| Arc::new(stand_in())))
+            }
             Err(mut failure) => {
                 let is_denied = matches!(failure.kind, ServerFault::Status(401 | 403))
                     || matches!(failure.error.status, 401 | 403);

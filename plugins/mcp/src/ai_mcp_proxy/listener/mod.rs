@@ -35,6 +35,7 @@ mod server_list;
 pub mod session;
 pub mod sources;
 pub mod table;
+mod unconnected;
 mod unlisted;
 
 use std::sync::Arc;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::ai_mcp_proxy::watch::SeenDefinition;
+use crate::kit::error::RpcError;
 use crate::kit::list::ListEntry;
 
 /// All pages of a list.
@@ -16,6 +17,8 @@ pub struct ServerList {
     pub ttl: Duration,
     /// Approximate memory.
     pub bytes: usize,
+    /// Is set if this isn't the server's list, because the user must connect their account.
+    pub connection_error: Option<RpcError>,
 }
 
 impl ServerList {

@@ -45,14 +45,12 @@ impl AuthorizationProxy {
     }
 
     /// Rejects the response of another authorization server (RFC 9207, section 2.4).
-    async fn check_issuer(&self, parameters: &LoginParameters) -> Result<(), LoginError> {
+    pub(super) async fn check_issuer(
+        &self,
+        parameters: &LoginParameters,
+    ) -> Result<(), LoginError> {
         let provider = self.provider.data().await?;
-        let promise = "authorization_response_iss_parameter_supported";
-        let is_from_provider = match parameters.optional("iss")? {
-            Some(issuer) => provider.is_issuer(&issuer),
-            None => provider.document.get(promise).is_none_or(|is| *is != true),
-        };
-        if !is_from_provider {
+        if !provider.has_responded(parameters.optional("iss")?.as_deref()) {
             let description = "iss is not the gateway's identity provider";
             return Err(LoginError::invalid_request(description));
         }
@@ -89,7 +87,7 @@ impl AuthorizationProxy {
     }
 }
 
-fn for_log(text: &str) -> String {
+pub(super) fn for_log(text: &str) -> String {
     let printable = text.chars().filter(|c| !c.is_control());
     printable.take(MAX_LOGGED).collect()
 }

@@ -85,12 +85,7 @@ impl AuthorizationProxy {
         let form = LoginParameters::of_form(x).await?;
         let sealed = form.required("request")?;
 
-        // Other ports and subdomains count as the same site, so their forms do have the cookie.
-        let site = x.request.headers.get_str("sec-fetch-site");
-        if site.is_some_and(|site| site != "same-origin") {
-            let description = "the form was sent by another website";
-            return Err(LoginError::invalid_request(description).with_status(403));
-        }
+        require_same_origin(x)?;
 
         let cookie = self.browser_cookie();
         let request = cookie
@@ -119,29 +114,10 @@ impl AuthorizationProxy {
         x: &Exchange,
         request: SealedRequest,
     ) -> Result<Reply, LoginError> {
-        let provider = self.provider.data().await?;
-        let endpoint = provider.text("authorization_endpoint");
-        let missing = "the identity provider has no authorization_endpoint";
-        let endpoint = endpoint.ok_or_else(|| LoginError::of_provider(missing))?;
-
         let (state, provider_verifier) = (random_text(), random_text());
-        let (callback, challenge) = (self.url(CALLBACK), digest(&provider_verifier));
-        let scope = self.scope_for_provider(&request.scopes);
-        let mut parameters = vec![
-            ("response_type", "code"),
-            ("client_id", self.client_id.as_str()),
-            ("redirect_uri", callback.as_str()),
-            ("state", state.as_str()),
-            ("code_challenge", challenge.as_str()),
-            ("code_challenge_method", "S256"),
-        ];
-        if !scope.is_empty() {
-            parameters.push(("scope", scope.as_str()));
-        }
-        parameters.extend(self.resource_for_provider());
-        for (name, value) in self.options.authorization_args.iter().flatten() {
-            parameters.push((name.as_str(), value.as_str()));
-        }
+        let reply = self
+            .provider_login(&state, &provider_verifier, &request.scopes)
+            .await?;
 
         // Only a browser in which the user has agreed gets this cookie, and the callback needs it.
         // So nobody can agree in their own browser, and send a victim the link to the provider.
@@ -153,7 +129,40 @@ impl AuthorizationProxy {
         let cookies = self.approval_cookie(&state).split(&sealed);
         let too_long = "state and scope are too long for a cookie";
         let cookies = cookies.ok_or_else(|| LoginError::invalid_request(too_long))?;
-        Ok(with_cookies(redirect(endpoint, &parameters), cookies))
+        Ok(with_cookies(reply, cookies))
+    }
+
+    /// Sends the browser to the provider's login page.
+    pub(super) async fn provider_login(
+        &self,
+        state: &str,
+        verifier: &str,
+        scopes: &[String],
+    ) -> Result<Reply, LoginError> {
+        let provider = self.provider.data().await?;
+        let endpoint = provider.text("authorization_endpoint");
+        let missing = "the identity provider has no authorization_endpoint";
+        let endpoint = endpoint.ok_or_else(|| LoginError::of_provider(missing))?;
+
+        let (callback, challenge) = (self.url(CALLBACK), digest(verifier));
+        let scope = self.scope_for_provider(scopes);
+        let mut parameters = vec![
+            ("response_type", "code"),
+            ("client_id", self.client_id.as_str()),
+            ("redirect_uri", callback.as_str()),
+            ("state", state),
+            ("code_challenge", challenge.as_str()),
+            ("code_challenge_method", "S256"),
+        ];
+        if !scope.is_empty() {
+            parameters.push(("scope", scope.as_str()));
+        }
+        parameters.extend(self.resource_for_provider());
+        for (name, value) in self.options.authorization_args.iter().flatten() {
+            parameters.push((name.as_str(), value.as_str()));
+        }
+
+        Ok(redirect(endpoint, &parameters))
     }
 
     fn browser_cookie(&self) -> CookieSettings {
@@ -167,7 +176,7 @@ impl AuthorizationProxy {
 
     /// With `__Host-`, other hosts of the domain can't set the cookie. That needs HTTPS, which only
     /// a loopback resource can lack.
-    fn cookie(&self, name: &str) -> CookieSettings {
+    pub(super) fn cookie(&self, name: &str) -> CookieSettings {
         let secure = self.issuer.starts_with("https:");
         let scope = CookieScope {
             domain: None,
@@ -182,6 +191,16 @@ impl AuthorizationProxy {
             max_age: Some(PAGE_TIME),
         }
     }
+}
+
+pub fn require_same_origin(x: &Exchange) -> Result<(), LoginError> {
+    // Other ports and subdomains count as the same site, so their forms do have the cookie.
+    let site = x.request.headers.get_str("sec-fetch-site");
+    if site.is_some_and(|site| site != "same-origin") {
+        let description = "the form was sent by another website";
+        return Err(LoginError::invalid_request(description).with_status(403));
+    }
+    Ok(())
 }
 
 fn state(parameters: &LoginParameters) -> Result<Option<String>, LoginError> {

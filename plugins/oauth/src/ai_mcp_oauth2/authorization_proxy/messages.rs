@@ -19,7 +19,7 @@ pub struct LoginError {
     status: u16,
     /// An error code of OAuth.
     code: &'static str,
-    /// For the client or the user. It repeats nothing that they have sent.
+    /// For the client or the user. It repeats nothing but a provider's error.
     description: String,
     /// What only operators may know about it.
     cause: Option<String>,
@@ -135,6 +135,21 @@ impl LoginParameters {
             QueryValue::Many => Err(LoginError::invalid_request(format!("{name} is repeated"))),
             _ => Ok(None),
         }
+    }
+
+    pub fn into_text(self) -> String {
+        self.0
+    }
+
+    /// The code in a provider's response. If it has an error instead, the user sees that.
+    pub fn code(&self) -> Result<String, LoginError> {
+        let Some(error) = self.optional("error")? else {
+            return self.required("code");
+        };
+        let details = self.optional("error_description")?.unwrap_or_default();
+        let answer = super::callback::for_log(format!("{error} {details}").trim_end());
+        let description = format!("the identity provider has responded with {answer}");
+        Err(LoginError::new("access_denied", description).with_status(403))
     }
 
     pub fn required(&self, name: &str) -> Result<String, LoginError> {

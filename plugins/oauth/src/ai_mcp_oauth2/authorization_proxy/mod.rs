@@ -12,7 +12,9 @@
 //! tokens is stored.
 
 mod addresses;
+mod browser;
 mod callback;
+mod connections;
 mod consent;
 mod documents;
 mod messages;
@@ -35,7 +37,8 @@ use schema::{Value, Violations, json};
 use troop_http::Method;
 use troop_http::path::normalize;
 use troop_kit::auth::token_cache::TokenCache;
-use troop_plugin::{Exchange, Reply, Services};
+use troop_kit::mcp_user::{APPROVALS_PAGE, CONNECTIONS_PAGE, McpUser};
+use troop_plugin::{Exchange, PhaseResult, Reply, Services};
 
 use super::config::Config;
 use super::endpoint::GatewayClient;
@@ -43,6 +46,7 @@ use super::{AiMcpOAuth2, VerifiedClaims, has_audience, issuers};
 use crate::kit::provider::discovery::{Provider, ProviderSource};
 use crate::kit::provider::resource::{is_same_url, split_origin};
 use crate::kit::provider::{OidcFailure, issued};
+use browser::UserPage;
 use documents::ClientDocuments;
 use messages::{LoginError, LoginParameters};
 use options::AuthorizationProxyOptions;
@@ -73,6 +77,8 @@ pub struct AuthorizationProxy {
     /// The path of `issuer`, as requests have it, without a slash at its end.
     path: String,
     metadata: Bytes,
+    /// What all of its users have in common.
+    any_user: McpUser,
     keys: LoginKeys,
     opened_tokens: TokenCache<SealedAccessToken>,
     /// `None` if all clients must register.
@@ -93,6 +99,9 @@ pub enum LoginEndpoint {
     Authorize,
     Callback,
     Token,
+    Page(UserPage),
+    /// Where a server's provider returns a user who connects their account.
+    Connected,
 }
 
 impl LoginEndpoint {
@@ -100,8 +109,8 @@ impl LoginEndpoint {
         match self {
             Self::Metadata | Self::Keys => "GET, HEAD",
             Self::Register | Self::Token => "POST",
-            Self::Authorize => "GET, POST",
-            Self::Callback => "GET",
+            Self::Authorize | Self::Page(_) => "GET, POST",
+            Self::Callback | Self::Connected => "GET",
         }
     }
 }
@@ -133,6 +142,11 @@ impl AuthorizationProxy {
         let default_scopes = config.resource.scopes_supported.clone().unwrap_or_default();
         Ok(Some(Self {
             resource: resource.clone(),
+            any_user: McpUser {
+                resource: resource.as_str().into(),
+                pages: endpoint_url(&issuer, "").into(),
+                ..McpUser::default()
+            },
             path: normalize(path).trim_end_matches('/').to_owned(),
             metadata: metadata(&issuer, &default_scopes, documents.is_some())
                 .to_string()
@@ -153,6 +167,14 @@ impl AuthorizationProxy {
 
     pub fn issuer(&self) -> &str {
         &self.issuer
+    }
+
+    /// The user with this value of `credential_claim` at an issuer.
+    pub fn user(&self, issuer: &str, id: &str) -> McpUser {
+        McpUser {
+            id: format!("{issuer} {id}").into(),
+            ..self.any_user.clone()
+        }
     }
 
     /// The audience that the provider's tokens must have.
@@ -195,18 +217,28 @@ impl AuthorizationProxy {
             AUTHORIZE => Some(LoginEndpoint::Authorize),
             CALLBACK => Some(LoginEndpoint::Callback),
             TOKEN => Some(LoginEndpoint::Token),
-            _ => None,
+            CONNECTIONS_PAGE => Some(LoginEndpoint::Page(UserPage::Connections)),
+            APPROVALS_PAGE => Some(LoginEndpoint::Page(UserPage::Approvals)),
+            other => {
+                let below_page = other.strip_prefix(CONNECTIONS_PAGE)?;
+                below_page
+                    .starts_with('/')
+                    .then_some(LoginEndpoint::Connected)
+            }
         }
     }
 
     /// Responds to a request for an endpoint. `plugin` verifies the tokens of the provider.
+    /// Only an approver who has signed in continues, to the page of `ai-mcp-proxy`.
     pub async fn serve(
         &self,
         x: &mut Exchange,
         endpoint: LoginEndpoint,
         plugin: &AiMcpOAuth2,
-    ) -> Reply {
-        use LoginEndpoint::{Authorize, Callback, Keys, Metadata, Register, Token};
+    ) -> PhaseResult {
+        use LoginEndpoint::{
+            Authorize, Callback, Connected, Keys, Metadata, Page, Register, Token,
+        };
 
         let result = match (endpoint, &x.request.method) {
             (Metadata, Method::Get | Method::Head) => {
@@ -216,7 +248,17 @@ impl AuthorizationProxy {
             (Register, Method::Post) => self.register(x).await,
             (Authorize, Method::Get) => self.ask_for_consent(x).await,
             (Authorize, Method::Post) => self.follow_decision(x).await,
-            (Callback, Method::Get) => self.return_to_client(x).await,
+            (Callback, Method::Get) => match self.finish_sign_in(x, plugin).await.transpose() {
+                Some(signed_in) => signed_in,
+                None => self.return_to_client(x).await,
+            },
+            (Page(page), Method::Get | Method::Post) => {
+                match self.open_page(x, page, plugin).await.transpose() {
+                    Some(response) => response,
+                    None => return Ok(()),
+                }
+            }
+            (Connected, Method::Get) => self.finish_connecting(x).await,
             (Token, Method::Post) => self.issue_tokens(x, plugin).await,
             _ => Ok(Reply::status(405).header("Allow", endpoint.methods())),
         };
@@ -226,11 +268,11 @@ impl AuthorizationProxy {
         let reply = result.unwrap_or_else(|error| {
             error.log(&self.resource);
             match endpoint {
-                Authorize | Callback => error.into_page(),
+                Authorize | Callback | Page(_) | Connected => error.into_page(),
                 Metadata | Keys | Register | Token => error.into_json(),
             }
         });
-        reply.header("Cache-Control", "no-store")
+        Err(reply.header("Cache-Control", "no-store"))
     }
 
     /// What an access token of the gateway contains. `None` if it is another kind of token.

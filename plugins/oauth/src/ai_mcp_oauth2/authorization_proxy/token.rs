@@ -218,7 +218,7 @@ impl AuthorizationProxy {
         })
     }
 
-    async fn request_tokens(
+    pub(super) async fn request_tokens(
         &self,
         x: &Exchange,
         grant: &[(&str, &str)],
@@ -240,7 +240,7 @@ impl AuthorizationProxy {
 
     /// Redeems a grant unless too many of the client's grants were rejected. All clients share the
     /// provider's limits for the gateway, so one must not use them up.
-    async fn limit_failures(
+    pub(super) async fn limit_failures(
         &self,
         x: &Exchange,
         redeeming: impl Future<Output = Result<OidcTokens, ProviderError>>,

@@ -115,6 +115,15 @@ pub struct ProviderData {
 }
 
 impl ProviderData {
+    /// Whether an authorization response with this `iss` is this provider's (RFC 9207, 2.4).
+    pub fn has_responded(&self, issuer: Option<&str>) -> bool {
+        let promise = "authorization_response_iss_parameter_supported";
+        match issuer {
+            Some(issuer) => self.is_issuer(issuer),
+            None => self.document.get(promise).is_none_or(|is| *is != true),
+        }
+    }
+
     /// Whether this `iss` claim names the provider. Google also writes its name without the scheme.
     pub fn is_issuer(&self, name: &str) -> bool {
         name == self.issuer

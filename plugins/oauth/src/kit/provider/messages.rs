@@ -37,6 +37,18 @@ pub enum ProviderError {
     },
 }
 
+impl ProviderError {
+    /// The reason, for a grant that the gateway has sent in its own name.
+    pub fn into_reason(self) -> String {
+        match self {
+            Self::Rejected(code) => format!("it has rejected the grant with {code}"),
+            Self::ClientRejected(reason)
+            | Self::Failed(reason)
+            | Self::Unverified { reason, .. } => reason,
+        }
+    }
+}
+
 impl From<ProviderError> for OidcFailure {
     fn from(error: ProviderError) -> Self {
         match error {

@@ -50,6 +50,19 @@ pub struct ProtectedResource {
     scope: Option<String>,
 }
 
+/// Where MCP clients look for a server's metadata. That of OpenID Connect comes first, as it must
+/// name the keys, and that of RFC 8414 needn't.
+pub fn metadata_urls(issuer: &str) -> Vec<String> {
+    let (origin, path) = split_origin(issuer);
+    let mut urls = vec![
+        format!("{origin}{path}/.well-known/openid-configuration"),
+        format!("{origin}/.well-known/openid-configuration{path}"),
+        format!("{origin}/.well-known/oauth-authorization-server{path}"),
+    ];
+    urls.dedup();
+    urls
+}
+
 impl ProtectedResource {
     pub fn new(options: &ResourceOptions) -> Self {
         let servers = options.authorization_servers.iter();

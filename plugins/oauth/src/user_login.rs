@@ -1,0 +1,178 @@
+//! Lets each user of an MCP listener connect their own account at a server, and sends that server
+//! the user's token.
+//!
+//! ```sh
+//! curl http://localhost:8001/services/demo/routes -d name=tracker -d 'paths[]=/tracker'
+//! curl http://localhost:8001/routes/tracker/plugins -d name=user-login \
+//!   -d config.resource=https://mcp.example.com/mcp -d config.issuer=https://id.example.com \
+//!   -d config.client_id=troop -d "config.secrets[]=$(openssl rand -hex 32)"
+//! ```
+//!
+//! ```yaml
+//! plugins:
+//! - name: user-login
+//!   route: tracker
+//!   config:
+//!     resource: https://mcp.example.com/mcp
+//!     issuer: https://id.example.com
+//!     client_id: troop
+//!     scopes: [issues.write]
+//!     secrets: [replace-this-with-32-or-more-random-characters]
+//! ```
+//!
+//! Put the plugin on the route of a listener's source. The listener's route needs
+//! [ai-mcp-oauth2](ai-mcp-oauth2.md) with `authorization_proxy` and the same `resource`. Register
+//! the gateway at the server's provider, with the redirect URI
+//! `<resource>/oauth/connections/<route>`. That has the name of the source's route, or else its ID.
+//!
+//! # Connect an account
+//! Users sign in at `<resource>/oauth/connections`, and connect or disconnect each server there.
+//! All of their clients can then use it, on all nodes. Until then, the server only has the tool
+//! `connect`, whose result has a link to that page. The link only works for its user.
+//!
+//! `GET /user-connections` of the Admin API lists the connections, and `DELETE` ends one. A
+//! connection also ends after 90 days without use, if the provider rejects its refresh token, and
+//! if you change the service's URL, the provider or `client_id`.
+//!
+//! # Tokens
+//! A user's tokens can have 16 KiB together. They are stored encrypted, and neither clients, logs,
+//! exports nor the history get them. One node refreshes them for all, while the others wait up to
+//! 10 seconds. In a cluster, that needs a majority of the members. If the server responds with 401,
+//! Troop refreshes the token and repeats the request once.
+//!
+//! # Scope
+//! Route. The plugin doesn't work with `database = off` or on read-only followers.
+//!
+//! # Responses
+//! | Status | Reason |
+//! |---|---|
+//! | 401 | The user must connect their account. The model gets the link. |
+//! | 403 | The request isn't from a listener, or its caller hasn't logged in to `resource` |
+//! | 503 | The token has expired, and can't be refreshed at the moment |
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use schema::{Check, EntitySchema, EntityType, Violations};
+use troop_http::Body;
+use troop_kit::mcp_user::{CONNECTIONS_PAGE, ConnectionRequired, McpUser};
+use troop_kit::transform::headers;
+use troop_plugin::exchange::hooks::{Failover, UpstreamOutcome};
+use troop_plugin::inner::IsInner;
+use troop_plugin::listing::Listing;
+use troop_plugin::properties::PluginProperties;
+use troop_plugin::{Env, Exchange, PhaseResult, Phases, Plugin, Purpose, Reply, Scopes};
+
+pub use crate::kit::user_login::UserLogin;
+use crate::kit::user_login::config::Config;
+use crate::kit::user_login::row::{UserConnection, UserTokens};
+use crate::kit::user_login::{Account, ConnectionError, Connector};
+
+const NEEDS_STORAGE: &str = "user-login stores tokens, which needs a database and write access";
+
+impl Plugin for UserLogin {
+    const NAME: &'static str = "user-login";
+    const LISTING: Listing = Listing::LanguageModels("Each user's own account at an MCP server");
+    const KEYWORDS: &'static str = "oauth connect on behalf token";
+    const PRIORITY: i32 = 757;
+    const PHASES: Phases = Phases::ACCESS;
+    const SCOPES: Scopes = Scopes::ONLY_ROUTE;
+    // Listeners never share the lists of a route with a restriction among callers.
+    const PURPOSE: Purpose = Purpose::Restriction;
+    const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[UserConnection::entity];
+    const PROPERTIES: PluginProperties = PluginProperties::new()
+        .copyable()
+        .changing_entities(|_| Some(NEEDS_STORAGE));
+    type Config = Config;
+
+    fn checks() -> Vec<Check> {
+        vec![Scopes::route_is_required()]
+    }
+
+    fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+        Ok(Self(Arc::new(Connector::new(config, env)?)))
+    }
+
+    async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        let connector = &self.0;
+        let user = McpUser::of(x).filter(|user| *user.resource == *connector.resource);
+        let (Some(user), Some(service), Some(_)) = (user, &x.service, x.find_shared::<IsInner>())
+        else {
+            let message = "This server needs a user who has logged in to its MCP listener";
+            return Err(Reply::error(403, message));
+        };
+        if !connector.can_store() {
+            return Err(Reply::unexpected(NEEDS_STORAGE));
+        }
+
+        let account = connector.account(&user.id, service);
+        let tokens = connector.current_tokens(&account).await;
+        let tokens = tokens.map_err(|error| rejection(connector, x, error))?;
+        authorize(x, &tokens);
+
+        x.hooks().failover = Some(Box::new(RetryAfterRefresh {
+            connector: Arc::clone(connector),
+            account,
+            sent: Some(tokens),
+            body: None,
+        }));
+        Ok(())
+    }
+}
+
+fn authorize(x: &mut Exchange, tokens: &UserTokens) {
+    let value = format!("Bearer {}", tokens.access_token);
+    headers::set(&mut x.request.headers, "Authorization", value);
+}
+
+fn rejection(connector: &Connector, x: &mut Exchange, error: ConnectionError) -> Reply {
+    let (ConnectionError::Missing, Some(user)) = (&error, McpUser::of(x)) else {
+        let message = "Your login at this server can't be refreshed at the moment; try again later";
+        return Reply::error(503, message).because(error.to_string());
+    };
+
+    let recipient = connector.link_for(&user.id);
+    let link = format!("{}{CONNECTIONS_PAGE}?for={recipient}", user.pages);
+    x.shared::<ConnectionRequired>().0 = link;
+    Reply::error(401, "The user must connect their account")
+}
+
+/// Repeats a request once if the server rejects its token. A client must never get that 401, which
+/// it would take for the end of its own login.
+struct RetryAfterRefresh {
+    connector: Arc<Connector>,
+    account: Account,
+    /// `None` after the retry.
+    sent: Option<Arc<UserTokens>>,
+    body: Option<Bytes>,
+}
+
+impl Failover for RetryAfterRefresh {
+    fn before_attempt(&mut self, x: &mut Exchange) {
+        if let Body::Bytes(body) = &x.request.body {
+            self.body = Some(body.clone());
+        }
+    }
+
+    fn try_again<'a>(
+        &'a mut self,
+        x: &'a mut Exchange,
+        outcome: UpstreamOutcome,
+    ) -> Pin<Box<dyn Future<Output = Result<bool, Reply>> + 'a>> {
+        Box::pin(async move {
+            if outcome != UpstreamOutcome::Response || x.response.status != 401 {
+                return Ok(false);
+            }
+
+            let renewed = match self.sent.take().filter(|sent| sent.refresh_token.is_some()) {
+                Some(sent) => self.connector.renew(&self.account, &sent).await,
+                None => Err(ConnectionError::Missing),
+            };
+            let tokens = renewed.map_err(|error| rejection(&self.connector, x, error))?;
+            authorize(x, &tokens);
+            x.request.body = self.body.take().map_or(Body::Empty, Body::Bytes);
+            Ok(true)
+        })
+    }
+}
