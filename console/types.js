@@ -15,12 +15,14 @@ const ENTITIES = {
   consumer_groups: ["ConsumerGroup"],
   consumers: ["Consumer"],
   keys: ["Key"],
+  mcp_approvals: ["McpApproval"],
   plugins: ["Plugin"],
   routes: ["Route", "routes.expressions"],
   services: ["Service"],
   snis: ["Sni"],
   targets: ["Target"],
   upstreams: ["Upstream"],
+  user_connections: ["UserConnection"],
   vaults: ["Vault"],
 };
 

@@ -71,6 +71,7 @@
     ["certificates", "Certificates & keys", "keys", "certificates"],
     ["requests", "Requests", "requests"],
     ["usage", "Usage", "usage"],
+    ["approvals", "Approvals & logins", "check"],
     ["changes", "Changes", "changes"],
     ["cluster", isClustered ? "Cluster" : "Node", "cluster"],
     ...(seesPart("rbac_users") ? [] : [["users", "Users & roles", "users"] as Section]),
@@ -81,8 +82,10 @@
   const ADMIN_ACCESS = ["users", "roles", "audit"];
   /** The pages in `lazy.ts`, besides forms and entities. */
   const LOADED_LATER = [
+    "approvals",
     "changes",
     "cluster",
+    "connections",
     "explain",
     "new",
     "requests",
@@ -94,6 +97,7 @@
   const first = $derived(place.segments[0] ?? "");
   const current = $derived.by(() => {
     if (first === "new") return "services";
+    if (first === "connections") return "approvals";
     if (ADMIN_ACCESS.includes(first)) return onlyAudits ? "audit" : "users";
     if (first !== "create" && first !== "edit") return kindOf(first)?.section ?? first;
     if (place.query.plugin) return "plugins";
@@ -403,6 +407,8 @@
             {:else if first === "requests" && isList}<pages.Requests />
             {:else if first === "requests"}<pages.Request />
             {:else if first === "usage"}<pages.Usage />
+            {:else if first === "approvals"}<pages.Approvals />
+            {:else if first === "connections"}<pages.Connections />
             {:else if first === "users"}<pages.Users />
             {:else if first === "roles"}<pages.Roles />
             {:else if first === "audit"}<pages.AuditLog />

@@ -76,6 +76,8 @@ const PAGES = [
   "/changes",
   "/requests",
   "/usage",
+  "/approvals",
+  "/connections",
   "/users",
   "/roles",
   "/audit",

@@ -40,6 +40,8 @@
     ["Certificates & keys", to("certificates"), "keys"],
     ["Requests", to("requests"), "requests"],
     ["Usage", to("usage"), "usage"],
+    ["Approvals", to("approvals"), "check"],
+    ["User connections", to("connections"), "check"],
     ["Changes", to("changes"), "changes"],
     ["Users", to("users"), "users"],
     ["Roles", to("roles"), "users"],

@@ -6,11 +6,9 @@
   import { needs } from "../../roles";
   import { saySaved } from "../../state.svelte";
   import Diff from "../history/Diff.svelte";
+  import { visible } from "./visible";
 
   // Shows what a model will read of some tools, and pins these definitions.
-
-  /** A model reads these characters, but people don't see them. */
-  const INVISIBLE = /(?!\n)[\p{C}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}]/gu;
 
   let dialog: HTMLDialogElement;
   /** As they were when the dialog opened, so that only what was shown is approved. */
@@ -25,8 +23,7 @@
   }
 
   function textOf(definition: unknown): string {
-    const json = definition ? JSON.stringify(definition, null, 2) : "";
-    return json.replace(INVISIBLE, (found) => `\\u{${found.codePointAt(0)?.toString(16)}}`);
+    return definition ? visible(JSON.stringify(definition, null, 2)) : "";
   }
 
   async function pin(id: string, own: McpTool[]) {
