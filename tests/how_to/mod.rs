@@ -16,6 +16,8 @@ fn the_commands_of_each_how_to_print_what_it_shows() {
 mod long {
     use super::*;
 
+    const KEYCLOAK_INSTALLER: &str = "tests/how_to/keycloak/install.sh";
+
     #[test]
     #[ignore = "takes minutes, needs all-tools, namespaces"]
     fn the_how_to_for_keycloak_works_on_three_nodes() {
@@ -28,20 +30,23 @@ mod long {
         run_with_keycloak("docs/how-to/teams.md");
     }
 
-    /// The trial has a network of its own, so the agents can only reach its servers.
+    #[test]
+    #[ignore = "takes minutes, needs all-tools, namespaces"]
+    fn the_how_to_for_user_login_works_on_three_nodes() {
+        run_with_keycloak("docs/how-to/mcp-user-login.md");
+    }
+
+    #[test]
+    #[ignore = "takes minutes, needs all-tools, namespaces"]
+    fn user_login_and_approvals_work_on_members_and_followers() {
+        install(KEYCLOAK_INSTALLER);
+        run_with_agents("long_user_login.py");
+    }
+
     #[test]
     #[ignore = "takes minutes, needs all-tools, namespaces"]
     fn mcp_agents_keep_their_state_as_with_direct_connections() {
-        let trial = "ip link set lo up && tests/stock/run.sh mcp long_agents.py --capture=no";
-        let mut command = Command::new("unshare");
-        command
-            .args(["--map-root-user", "--net", "--pid", "--mount-proc"])
-            .args(["--kill-child", "bash", "-c", trial])
-            .current_dir(root())
-            .env("TROOP", program());
-
-        let done = output(&mut command);
-        assert!(done.success, "{}{}", done.stdout, done.stderr);
+        run_with_agents("long_agents.py");
     }
 
     #[test]
@@ -70,17 +75,35 @@ mod long {
         assert!(done.success, "{}{}", done.stdout, done.stderr);
     }
 
-    fn run_with_keycloak(page: &str) {
-        install_and_run("tests/how_to/keycloak/install.sh", page);
+    /// The trial has a network of its own, so the agents can only reach its servers.
+    fn run_with_agents(file: &str) {
+        let trial = format!("ip link set lo up && tests/stock/run.sh mcp {file} --capture=no");
+        let mut command = Command::new("unshare");
+        command
+            .args(["--map-root-user", "--net", "--pid", "--mount-proc"])
+            .args(["--kill-child", "bash", "-c", trial.as_str()])
+            .current_dir(root())
+            .env("TROOP", program());
+
+        let done = output(&mut command);
+        assert!(done.success, "{}{}", done.stdout, done.stderr);
     }
 
-    fn install_and_run(installer: &str, page: &str) {
+    fn run_with_keycloak(page: &str) {
+        install_and_run(KEYCLOAK_INSTALLER, page);
+    }
+
+    fn install(installer: &str) {
         let installed = output(&mut Command::new(root().join(installer)));
         assert!(
             installed.success,
             "{}{}",
             installed.stdout, installed.stderr
         );
+    }
+
+    fn install_and_run(installer: &str, page: &str) {
+        install(installer);
 
         let mut command = Command::new("python3");
         command

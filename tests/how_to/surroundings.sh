@@ -46,6 +46,11 @@ use_example() {
   export PYTHONDONTWRITEBYTECODE=1
 }
 
+start_notes() {
+  "$TOOLS/stock/mcp/python/bin/python" "$PROJECT/examples/mcp/server.py" 8090 > notes.log 2>&1 &
+  wait_for_ports 8090
+}
+
 is_listening() { (exec 3<> "/dev/tcp/127.0.0.1/$1"); }
 
 # A limit must not start again while a page counts.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Keycloak from Maven Central, and Java from conda-forge, into target/tools/keycloak.
-# Only the long trials of two how-tos need them, so tests/tools/install.sh leaves them out.
+# Only some long trials need them, so tests/tools/install.sh leaves them out.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 . tests/tools/environment.sh

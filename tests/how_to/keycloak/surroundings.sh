@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What keycloak.md and teams.md in docs/how-to expect their reader to have, and what they do outside of the shell.
+# What the how-tos with Keycloak expect their reader to have, and what they do outside of the shell.
 
 users=$PROJECT/tests/how_to/keycloak/users.py
 
@@ -35,14 +35,7 @@ export BROWSER=$PWD/bin/xdg-open DISPLAY=:0
 start_keycloak() {
   export KEYCLOAK_ADMIN_PASSWORD=admin
   echo "127.0.0.1 $(hostname)" >> hosts
-
-  # Keycloak keeps its database in its own folder, and each run needs an empty one.
-  mkdir -p "$HOME/keycloak-data" "$TOOLS/keycloak/server/data"
-  mount --bind "$HOME/keycloak-data" "$TOOLS/keycloak/server/data"
-  JAVA_HOME=$TOOLS/keycloak/java/lib/jvm JAVA_OPTS_APPEND=-XX:TieredStopAtLevel=1 \
-    KC_BOOTSTRAP_ADMIN_USERNAME=admin KC_BOOTSTRAP_ADMIN_PASSWORD=$KEYCLOAK_ADMIN_PASSWORD \
-    "$TOOLS/keycloak/server/bin/kc.sh" start --optimized --cache local --hostname-strict false \
-    --http-enabled true --http-host 127.0.0.1 > keycloak.log 2>&1 &
+  "$PROJECT/tests/how_to/keycloak/start.sh" > keycloak.log 2>&1 &
   until grep -q 'Listening on' keycloak.log; do kill -0 $!; sleep 1; done
   wait_for curl --fail localhost:8080/realms/master/protocol/openid-connect/token \
     -d grant_type=password -d client_id=admin-cli -d username=admin -d "password=$KEYCLOAK_ADMIN_PASSWORD"
@@ -71,8 +64,12 @@ END
   wait_for_ports 8000
 }
 
-start_notes() {
-  "$TOOLS/stock/mcp/python/bin/python" "$PROJECT/examples/mcp/server.py" 8090 > notes.log 2>&1 &
+# The company's realm, and a hosted server with a realm of its own. The browser keeps cookies by host, so the hosts differ.
+start_company_and_tracker() {
+  python3 "$PROJECT/tests/how_to/keycloak/realms.py" alice
+  export ISSUER=http://localhost:8080/realms/staff CLIENT_SECRET=staff-secret
+  export TRACKER_URL=http://127.0.0.1:8090/mcp TRACKER_ISSUER=http://127.0.0.1:8080/realms/vendor TRACKER_SECRET=vendor-secret
+  "$TOOLS/stock/mcp/python/bin/python" "$PROJECT/tests/stock/mcp/programs/tracker.py" 8090 "$TRACKER_ISSUER" > tracker.log 2>&1 &
   wait_for_ports 8090
 }
 
@@ -82,6 +79,7 @@ wait_for_routes() {
 }
 
 browse_as() { python3 "$users" browse "$@"; }
+connect_as() { python3 "$users" connect "$@"; }
 is_sent_to_login() { python3 "$users" is-sent-to-login "$@"; }
 roles_in_console() { python3 "$users" roles-in-console "$@"; }
 refresh_as() { python3 "$users" refresh "$1"; }

@@ -51,9 +51,8 @@ class Browser:
         self.file.write_text(json.dumps(self.cookies))
         return response
 
-    def visit(self, url: str) -> tuple[int, str]:
+    def visit(self, url: str, form: Fields | None = None) -> tuple[int, str]:
         """Allows the client and logs in. Returns the last status and URL."""
-        form = None
         for _ in range(20):
             response = self.open(url, form)
             page, location = response.read().decode(), response.headers["Location"]
@@ -66,7 +65,7 @@ class Browser:
                 url, form = urljoin(url, location), None
             elif action and consent:
                 url, form = html.unescape(action[1]), {"request": consent[1], "decision": "allow"}
-            elif action:
+            elif action and 'name="password"' in page:
                 url, form = html.unescape(action[1]), {"username": self.user, "password": "replace-this-password"}
             else:
                 return response.status, url
@@ -75,6 +74,14 @@ class Browser:
 
 def browse(user: str, url: str) -> None:
     print(Browser(user).visit(url)[0])
+
+
+def connect(user: str, url: str) -> None:
+    """Signs in on the gateway's page of connections, and connects the account at its only server."""
+    browser = Browser(user)
+    browser.visit(url)
+    fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(.*?)"', browser.open(url).read().decode()))
+    assert browser.visit(url, fields | {"action": "connect"}) == (200, url)
 
 
 def is_sent_to_login(user: str, url: str) -> None:
@@ -158,7 +165,7 @@ def tools_in_claude() -> None:
         assert claude.stdout
         tools = next(message["tools"] for message in map(json.loads, claude.stdout) if "tools" in message)
         claude.kill()
-    print(*sorted(name.removeprefix("mcp__notes__") for name in tools if name.startswith("mcp__notes__")))
+    print(*sorted(name.split("__", 2)[2] for name in tools if name.startswith("mcp__")))
 
 
 def tools_in_codex() -> None:
@@ -178,6 +185,7 @@ def tools_in_codex() -> None:
 COMMANDS: dict[str, Callable[..., None]] = {
     "browse": browse,
     "check-rotation": check_rotation,
+    "connect": connect,
     "is-sent-to-login": is_sent_to_login,
     "listen": listen,
     "refresh": refresh,

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TypedDict
 from urllib.parse import urlsplit
 
-from harness import REPOSITORY, Lab, Process, request, wait_for
+from harness import REPOSITORY, Lab, Process, wait_for
 from mock_server import MockServer, Received, Reply
 
 PACKAGES = REPOSITORY / "tests/stock/llm/node_modules"
@@ -43,8 +43,8 @@ def events(*all_data: dict[str, object]) -> Reply:
 class Agent(ABC):
     """One conversation. The agent waits for its model until the test makes the next call."""
 
-    def __init__(self, lab: Lab, servers: dict[str, str], log_in: Callable[[str], str] | None = None) -> None:
-        """`servers` has the URL of each name. `log_in` takes the URL of a login page, and returns that of the callback."""
+    def __init__(self, lab: Lab, servers: dict[str, str], log_in: Callable[[str], object] | None = None) -> None:
+        """`servers` has the URL of each name. `log_in` takes the URL of a login page, and follows it to the callback."""
         self.lab, self.home, self.numbers = lab, lab.new_folder(), count()
         self.calls: queue.Queue[ToolCall] = queue.Queue()
         self.results: dict[str, str] = {}
@@ -76,7 +76,7 @@ class Agent(ABC):
         cleared = ["env", "-i", *(f"{name}={value}" for name, value in variables.items())]
         return self.lab.start(*cleared, self.program, *arguments, cwd=self.home, **options)
 
-    def log_in(self, server: str, log_in: Callable[[str], str]) -> None:
+    def log_in(self, server: str, log_in: Callable[[str], object]) -> None:
         # Claude Code only logs in on a terminal.
         ends = pty.openpty()
         for end in ends:
@@ -84,8 +84,7 @@ class Agent(ABC):
         login = self.start("mcp", "login", server, stdin=ends[1])
         link = wait_for("the agent shows its link", lambda: login.is_ready() and re.search(r"(http\S+/authorize\S+)\s", login.log()))
 
-        callback = urlsplit(log_in(link[1]))
-        request(callback.port, "GET", f"{callback.path}?{callback.query}")
+        log_in(link[1])
         assert login.child.wait(60) == 0, login.log()
 
     def call(self, server: str, tool: str, **arguments: str) -> str:
@@ -161,3 +160,6 @@ class Codex(Agent):
             {"type": "response.output_item.done", "item": item | {"arguments": json.dumps(call["arguments"])}},
             {"type": "response.completed", "response": response},
         )
+
+
+AGENTS: dict[str, type[Agent]] = {"claude": ClaudeCode, "codex": Codex}

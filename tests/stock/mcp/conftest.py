@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from functools import partial
 
 import pytest
+from company import Company, User
 from harness import Gateway, Lab
 from routes import NewRoute, Route
 from sdks import SDKS, Connect, Ports, Provider, StockClient, start_clients, start_servers
@@ -52,6 +53,18 @@ def connect(clients: dict[str, int], lab: Lab) -> Connect:
 @pytest.fixture(params=SDKS)
 def sdk(request: pytest.FixtureRequest) -> str:
     return request.param
+
+
+@pytest.fixture(scope="session")
+def company(shared_lab: Lab) -> Company:
+    return Company(shared_lab)
+
+
+@pytest.fixture
+def alice(company: Company) -> User:
+    """A new user, who has connected nothing."""
+    company.tracker_provider.reset()
+    return User(company)
 
 
 def scripted_server() -> Iterator[ScriptedServer]:

@@ -16,15 +16,15 @@ from typing import TypeVar
 from urllib.parse import urlsplit
 
 import pytest
-from agents import Agent, ClaudeCode, Codex
-from harness import REPOSITORY, Gateway, Lab, Process, free_port, wait_for
+from agents import AGENTS, Agent
+from deployment import start_balancer, sync
+from harness import REPOSITORY, Gateway, Lab, free_port, request, wait_for
 from mock_server import MockServer, Reply
 from oauth import Browser, Site
 from sdks import PROGRAMS, PYTHONS, REGISTRATION, SDKS, CallFailed, Connect, StockClient
 
 pytestmark = pytest.mark.timeout(1800)
 
-AGENTS: dict[str, type[Agent]] = {"claude": ClaudeCode, "codex": Codex}
 CLIENTS = os.environ.get("TRIAL_CLIENTS", " ".join([*AGENTS, *SDKS])).split()
 # As in closed_provider.ts.
 TOKEN_SECONDS = 40
@@ -62,7 +62,7 @@ class Listener:
         self.nodes = start_nodes(lab, self.configuration(urls, f"http://127.0.0.1:{provider}"))
         metadata = "/.well-known/oauth-protected-resource/agents"
         wait_for("all nodes have the route", lambda: all(node.request("GET", metadata).status == 200 for node in self.nodes))
-        self.balancer = self.start_balancer(lab, port)
+        self.balancer = start_balancer(lab, self.nodes, port)
 
     def configuration(self, urls: dict[str, str], issuer: str) -> dict[str, object]:
         source = {"name": "ai-mcp-proxy", "tags": ["company"], "config": {"mode": "upstream-server"}}
@@ -81,18 +81,12 @@ class Listener:
         paths = ["/agents", "/.well-known/oauth-protected-resource/agents", "/.well-known/oauth-authorization-server/agents"]
         return {"name": "agents", "paths": paths, "plugins": plugins}
 
-    def start_balancer(self, lab: Lab, port: int) -> Process:
-        lines = ["global", "maxconn 500", "listen nodes", f"bind 127.0.0.1:{port}", "mode http", "balance roundrobin"]
-        lines += ["log stdout format raw daemon", "option httplog", "capture request header User-Agent len 20"]
-        lines += ["timeout connect 30s", "timeout client 10m", "timeout server 10m", "timeout check 30s", "option http-server-close"]
-        lines += ["retries 3", "option redispatch 1", "option httpchk GET /status/ready", "default-server check inter 500 rise 1 fall 1"]
-        lines += [f"server node-{node.port} 127.0.0.1:{node.port} port {node.status_port}" for node in self.nodes]
-        file = lab.new_folder() / "haproxy.cfg"
-        file.write_text("\n".join(lines) + "\n")
-        return lab.start("haproxy", "-db", "-f", file, port=port)
-
     def log_in(self, url: str) -> str:
         return Browser(Site(self.address, self.nodes)).log_in(url)
+
+    def log_in_agent(self, url: str) -> None:
+        callback = urlsplit(self.log_in(url))
+        request(callback.port, "GET", f"{callback.path}?{callback.query}")
 
     def connect(self, connect: Connect, sdk: str) -> StockClient:
         registration = REGISTRATION | {"grant_types": ["authorization_code", "refresh_token"]}
@@ -119,11 +113,7 @@ def members_and_follower(lab: Lab, configuration: dict[str, object]) -> list[Gat
     secret = {"cluster_follower_secret": secrets.token_hex(32)}
     members = lab.cluster(**secret)
     follower = lab.gateway(cluster_follow=members[0].env["KONG_CLUSTER_SEEDS"], **secret)
-
-    file = lab.new_folder() / "troop.yml"
-    file.write_text(json.dumps(configuration))
-    synced = members[0].run("config", "sync", file)
-    assert synced.returncode == 0, synced.stderr
+    sync(lab, members[0], configuration)
     return [*members, follower]
 
 
@@ -140,7 +130,7 @@ class User:
         self.sdks: dict[str, StockClient] = {}
 
         if client in AGENTS and listener:
-            self.agent = AGENTS[client](lab, {"company": listener.url}, listener.log_in)
+            self.agent = AGENTS[client](lab, {"company": listener.url}, listener.log_in_agent)
         elif client in AGENTS:
             self.agent = AGENTS[client](lab, servers.urls)
         elif listener:

@@ -17,6 +17,13 @@ def query(url: str) -> dict[str, str]:
     return dict(parse_qsl(urlsplit(url).query))
 
 
+def link_in(result: str) -> str:
+    """The link to one of the gateway's pages in a tool's result."""
+    link = re.search(r"http://[\w.:/]+/oauth/\w+\?[\w.=%-]*[\w=-]", result)
+    assert link, result
+    return link[0]
+
+
 def encoded(parameters: dict) -> str:
     """Leaves out None, and repeats the name for a list."""
     return urlencode({name: value for name, value in parameters.items() if value is not None}, doseq=True)

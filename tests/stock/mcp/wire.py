@@ -74,6 +74,10 @@ class WireClient:
         found = answer(self.call(name, **arguments))
         return "result" in found and not found["result"].get("isError")
 
+    def text(self, name: str, **arguments: object) -> str:
+        """What the model gets from a call, whether it succeeds or fails."""
+        return self.result("tools/call", name=name, arguments=arguments)["content"][0]["text"]
+
     def tools(self) -> list[str]:
         return [entry["name"] for entry in self.result("tools/list")["tools"]]
 
