@@ -1,6 +1,9 @@
 // Approvals of MCP calls, and the accounts that users have connected.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { text } from "node:stream/consumers";
 import { after, before } from "node:test";
 import { close, launch, mcpServer, open, problems, rpc, start, test } from "./support.js";
 
@@ -66,23 +69,84 @@ test("an approver reads a whole call as text, and it then runs once or not at al
   await close(page);
 });
 
-test("an operator finds a user's connection, and disconnects it", async () => {
-  const route = { id: (await node.get("/routes/shop")).id };
-  for (const name of ["anna", "ben"]) {
-    const user = `https://id.example.com ${name}`;
-    await node.add("/user-connections", { route, user, server: "https://shop.test", data: "x" });
+/** An identity provider that logs in its `user` without asking. Codes and tokens are users' names. */
+async function identityProvider() {
+  const provider = createServer(async (request, response) => {
+    const { pathname, searchParams: query } = new URL(request.url, provider.url);
+    if (pathname === "/authorize") {
+      const result = new URLSearchParams({ code: provider.user, state: query.get("state") });
+      return response.writeHead(303, { Location: `${query.get("redirect_uri")}?${result}` }).end();
+    }
+
+    const form = new URLSearchParams(await text(request));
+    const bodies = {
+      "/token": { access_token: form.get("code"), expires_in: 3600 },
+      "/introspect": { active: true, sub: form.get("token"), aud: `${node.proxy}/mcp` },
+    };
+    const metadata = {
+      issuer: provider.url,
+      authorization_endpoint: `${provider.url}/authorize`,
+      token_endpoint: `${provider.url}/token`,
+    };
+    response.setHeader("Content-Type", "application/json");
+    response.end(JSON.stringify(bodies[pathname] ?? metadata));
+  });
+  await once(provider.listen(0, "127.0.0.1"), "listening");
+  provider.url = `http://127.0.0.1:${provider.address().port}`;
+  return provider;
+}
+
+/** A listener at `/mcp`, with a server `tracker` at which each user has their own account. */
+async function addListener(provider) {
+  const secrets = ["1".repeat(32)];
+  const client = { resource: `${node.proxy}/mcp`, client_id: "troop", client_secret: "secret" };
+  await node.add("/services/shop/routes", { name: "tracker", paths: ["/tracker"] });
+  await node.add("/routes", { name: "mcp", paths: ["/mcp"] });
+
+  const login = {
+    authorization_servers: [provider.url],
+    introspection_endpoint: `${provider.url}/introspect`,
+    authorization_proxy: { secrets },
+  };
+  for (const [route, name, config, tags] of [
+    ["tracker", "user-login", { ...client, issuer: provider.url, secrets }],
+    ["tracker", "ai-mcp-proxy", { mode: "upstream-server" }, ["company"]],
+    ["mcp", "ai-mcp-proxy", { mode: "listener", server: { tag: "company" } }],
+    ["mcp", "ai-mcp-oauth2", { ...client, ...login }],
+  ]) {
+    await node.add(`/routes/${route}/plugins`, { name, config, tags });
   }
+}
+
+test("an operator disconnects one user's account, and the other's keeps working", async (t) => {
+  const provider = await identityProvider();
+  t.after(() => provider.close());
+  await addListener(provider);
 
   const page = await open(browser, node, "/connections", { width: 390 });
-  await page.getByRole("row", { name: /anna .* shop/ }).waitFor();
+  await page.getByText("No user has connected an account").waitFor();
+  for (provider.user of ["anna", "ben"]) {
+    await page.context().clearCookies();
+    await page.goto(`${node.proxy}/mcp/oauth/connections`);
+    await press(page, "Connect");
+    await page.getByRole("button", { name: "Disconnect" }).waitFor();
+  }
+
+  await page.goto(`${node.console}/connections`);
+  await page.getByRole("row", { name: /anna .* tracker/ }).waitFor();
   assert.deepEqual(await problems(page), []);
   await page.getByLabel("Search by user").fill("ben");
   await page.getByRole("row", { name: /anna/ }).waitFor({ state: "detached" });
-
   await press(page, "Disconnect");
   await press(page, "Disconnect account");
-  await page.getByText("Disconnected ben from shop").waitFor();
-  const left = (await node.get("/user-connections")).data.map(({ user }) => user);
-  assert.deepEqual(left, ["https://id.example.com anna"]);
+  await page.getByText("Disconnected ben from tracker").waitFor();
+
+  const callAs = async (user) => {
+    const headers = { Authorization: `Bearer ${user}` };
+    const params = { name: "tracker_refund" };
+    return (await rpc(`${node.proxy}/mcp`, "", "tools/call", params, headers)).content[0].text;
+  };
+  assert.match(await callAs("anna"), /^refund/);
+  assert.match(await callAs("ben"), /must connect/);
   await close(page);
 });

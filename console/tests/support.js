@@ -305,11 +305,12 @@ export async function mcpServer(tools, call = () => ({})) {
 }
 
 /** Sends an MCP request, and returns its result, if it has one. */
-export async function rpc(url, apikey, method, params = {}) {
+export async function rpc(url, apikey, method, params = {}, headers = {}) {
   const response = await fetch(url, {
     method: "POST",
     headers: {
       apikey,
+      ...headers,
       "Content-Type": "application/json",
       Accept: "application/json, text/event-stream",
     },

@@ -23,7 +23,7 @@ from deployment import Network, start_balancer, sync
 from harness import REPOSITORY, Gateway, Lab, free_port, request, wait_for
 from mock_server import MockServer, Reply
 from oauth import OAuthClient, Site, link_in, query
-from sdks import CALLBACK, PROGRAMS, PYTHONS, SDKS, Connect
+from sdks import CALLBACK, PROGRAMS, PYTHONS, SDKS, CallFailed, Connect
 from wire import LEGACY, MODERN, WireClient
 
 KEYCLOAK_FILES = REPOSITORY / "tests/how_to/keycloak"
@@ -130,10 +130,8 @@ def person(company: Company, lab: Lab) -> Callable[[str], Person]:
 
 
 def connect_account(person: Person, link: str = CONNECTIONS) -> None:
-    if "Disconnect" in person.open(link).buttons:
-        person.press("Disconnect")
-    page = person.press("Connect")
-    assert page.buttons == ["Disconnect"], page
+    page = person.press(person.open(link).buttons[0])
+    assert page.buttons == ["Connect again", "Disconnect"], page
 
 
 def approve(company: Company, approver: Person, link: str, *shown: str) -> None:
@@ -166,7 +164,14 @@ def start_client(lab: Lab, connect: Connect, client: str, user: Person) -> Call:
         return lambda tool, **arguments: agent.call("company", tool, **arguments)
 
     sdk = connect(client, RESOURCE, user=user.name, browser=lambda url, _: urlsplit(user.allow_client(url)).query)
-    return lambda tool, **arguments: json.dumps(sdk.result(tool, **arguments))
+
+    def call(tool: str, **arguments: str) -> str:
+        try:
+            return json.dumps(sdk.result(tool, **arguments))
+        except CallFailed as error:
+            return str(error)
+
+    return call
 
 
 @pytest.mark.parametrize("client", CLIENTS)

@@ -14,6 +14,8 @@
     { status: "denied", action: "Deny call", done: "Denied" },
   ];
   const GONE = "This request has expired, or somebody else has approved it and the call has run.";
+  const UNREADABLE =
+    "Your role doesn't include the arguments, or they can't be decrypted. You can't approve this call.";
 
   let dialog: HTMLDialogElement;
   let error = $state("");
@@ -54,7 +56,10 @@
     <dt>Requested</dt>
     <dd><Time at={call.created_at} /></dd>
     <dt class="whole">Arguments</dt>
-    <dd class="whole"><pre class="arguments">{visible(call.arguments)}</pre></dd>
+    <dd class="whole">
+      {#if call.arguments}<pre class="arguments">{visible(call.arguments)}</pre>
+      {:else}<p class="note warn">{UNREADABLE}</p>{/if}
+    </dd>
   </dl>
   <p class="mid">
     The caller has written the arguments. If you approve, exactly this call can run once.
@@ -65,7 +70,7 @@
       <button
         type="button"
         class={["btn", { solid: status === "approved" }]}
-        disabled={isBusy}
+        disabled={isBusy || (status === "approved" && !call.arguments)}
         onclick={() => decide(status, done)}
         {@attach needs("update", path)}
       >
