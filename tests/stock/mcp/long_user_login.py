@@ -76,7 +76,8 @@ class Company:
 
     def configuration(self) -> dict[str, object]:
         vendor_client = {"client_id": "troop", "client_secret": "vendor-secret"}
-        user_login = {"resource": RESOURCE, "issuer": VENDOR, "secrets": [secrets.token_hex(32)], **vendor_client}
+        # Without `issuer`, the gateway asks the tracker for its provider.
+        user_login = {"resource": RESOURCE, "allowed_private_networks": ["127.0.0.1"], "secrets": [secrets.token_hex(32)], **vendor_client}
         rules = [{"callers": ["support"], "action": "approve", "approvers": ["leads"]}]
         source = {"mode": "upstream-server", "tools": [{"name": "create_issue", "rules": rules}], "server": {"timeout": 60_000}}
         plugins = [{"name": "user-login", "config": user_login}, {"name": "ai-mcp-proxy", "tags": ["company"], "config": source}]

@@ -6,7 +6,7 @@ import pytest
 from company import Company, User
 from harness import wait_for
 from oauth import OAuthClient, link_in, query
-from wire import LEGACY, MODERN, ScriptedServer
+from wire import LEGACY, MODERN, ScriptedServer, messages
 
 
 @pytest.fixture
@@ -112,6 +112,29 @@ def test_a_client_from_before_the_login_needs_neither_elicitation_nor_a_new_list
     assert "restart" in client.text("tracker_connect")
     assert client.text("tracker_search") == "done"
     assert [name for name in client.tools() if name.startswith("tracker")] == ["tracker_search", "tracker_delete_note"]
+
+
+def test_a_client_that_can_open_links_is_asked_once_to_do_so(alice: User) -> None:
+    client = alice.client(MODERN)
+    meta = {"io.modelcontextprotocol/clientCapabilities": {"elicitation": {"url": {}}}}
+    call = {"name": "tracker_search", "arguments": {}, "_meta": meta}
+    [(key, asked)] = client.result("tools/call", **call)["inputRequests"].items()
+    assert asked["params"]["mode"] == "url" and alice.open(asked["params"]["url"]).status == 200
+
+    # A client's `accept` doesn't prove that the user has logged in.
+    accepted = call | {"inputResponses": {key: {"action": "accept"}}}
+    assert "must connect" in client.result("tools/call", **accepted)["content"][0]["text"]
+    alice.connect()
+    assert client.result("tools/call", **accepted)["content"][0]["text"] == "done"
+
+
+def test_an_open_stream_announces_the_tools_of_a_new_connection(alice: User) -> None:
+    client = alice.client()
+    assert "tracker_connect" in client.tools()
+    with client.open("GET") as stream:
+        alice.connect()
+        assert any(message["method"] == "notifications/tools/list_changed" for message in messages(stream))
+    assert "tracker_search" in client.tools()
 
 
 def test_open_clients_use_the_tokens_of_a_new_login_immediately(company: Company, alice: User) -> None:
