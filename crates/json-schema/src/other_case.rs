@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use ahash::AHashMap;
 use serde_json::{Map, Value};
 use troop_http::percent;
 use troop_json::folded;
@@ -32,7 +33,7 @@ pub(crate) struct PropertyNames {
     /// The first is the whole schema. They refer to each other by their positions.
     subschemas: Vec<Subschema>,
     /// The spellings of all names, by their folded form.
-    spellings: HashMap<String, BTreeSet<String>>,
+    spellings: AHashMap<String, BTreeSet<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +45,15 @@ struct Subschema {
     in_place: Vec<usize>,
 }
 
+/// Each name of each checked value is folded. Unicode's tables would cost more than its validation.
+fn folded_name(name: &str) -> String {
+    if name.is_ascii() {
+        name.to_ascii_uppercase()
+    } else {
+        folded(name).collect()
+    }
+}
+
 impl PropertyNames {
     pub(crate) fn of(root: &Value) -> Self {
         let mut names = Self::default();
@@ -53,7 +63,7 @@ impl PropertyNames {
         while let Some(&schema) = found.all.get(names.subschemas.len()) {
             let subschema = found.read(schema, root);
             for name in subschema.properties.keys() {
-                let spellings = names.spellings.entry(folded(name).collect());
+                let spellings = names.spellings.entry(folded_name(name));
                 spellings.or_default().insert(name.clone());
             }
             names.subschemas.push(subschema);
@@ -85,7 +95,7 @@ impl PropertyNames {
     }
 
     fn other_spellings<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a String> {
-        let spellings = self.spellings.get(&folded(name).collect::<String>());
+        let spellings = self.spellings.get(&folded_name(name));
         let spellings = spellings.into_iter().flatten();
         spellings.filter(move |spelling| *spelling != name)
     }
@@ -229,6 +239,7 @@ impl<'a> FoundSchemas<'a> {
 
 #[cfg(test)]
 mod tests {
+    use ahash::AHashMap;
     use serde_json::json;
 
     use crate::{Draft, ValidationBudget, compile, validate_request};

@@ -14,7 +14,7 @@ const PARSING_MEMORY: usize = 256 << 20;
 /// Trees of up to this many bytes never wait for larger ones, and never fail because of them. Each
 /// thread only has a few at a time, so don't keep one while a request waits for a server.
 const SMALL_TREE: usize = 16 << 20;
-/// The bytes of a `Value` for each object, array and further member.
+/// The bytes of a `Value` for each object, array and further member. The largest is first.
 const NODE_SIZES: [(u8, usize); 3] = [(b'{', 640), (b'[', 128), (b',', 64)];
 
 static LIMIT: OnceLock<usize> = OnceLock::new();
@@ -76,6 +76,16 @@ impl ParsingMemory {
         Ok(Self {
             _permit: Some(permit.expect("the semaphore is never closed")),
         })
+    }
+
+    /// Like [`ParsingMemory::try_reserve`], for the tree of this text.
+    pub fn try_reserve_tree(text: &[u8]) -> Result<Self, MemoryError> {
+        // A short text isn't read for an estimate, as its tree is small whatever it has.
+        let (_, largest_node) = NODE_SIZES[0];
+        if text.len() <= SMALL_TREE / (largest_node + 1) {
+            return Ok(Self::default());
+        }
+        Self::try_reserve(tree_size(text))
     }
 
     /// Like [`ParsingMemory::reserve`], for code that can't wait.

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::memory::{MemoryError, ParsingMemory, tree_size};
+use super::memory::{MemoryError, ParsingMemory};
 use schema::json_value::ParsedJson;
 
 /// A tree, and the memory that is reserved for it.
@@ -52,7 +52,7 @@ pub fn parse(text: impl AsRef<[u8]>) -> Result<Parsed, TreeError> {
 
 /// Like [`parse`], for another type of tree. That type decides about repeated names.
 pub fn parse_as<T: DeserializeOwned>(text: &[u8]) -> Result<Parsed<T>, TreeError> {
-    let memory = ParsingMemory::try_reserve(tree_size(text))?;
+    let memory = ParsingMemory::try_reserve_tree(text)?;
     Ok(Parsed::new(serde_json::from_slice(text)?, memory))
 }
 
