@@ -1,10 +1,11 @@
 //! Checks whether new unique values are available. A write asks the live peers and waits at most a
-//! quarter of a second.
+//! quarter of a second, unless it is exclusive and has no majority yet.
 //!
 //! The right to replace a version of a record is claimed like such a value.
 
 use std::collections::BTreeSet;
 
+use super::exclusive::CONFIRM_TIMEOUT;
 use super::writes::PendingWrite;
 use super::*;
 use crate::clock::Stamp;
@@ -306,6 +307,11 @@ impl Engine {
             if round.write.acks == Acks::Exclusive
                 && !self.is_majority_with(|node| self.is_live(node) && !silent.contains(&node))
             {
+                // Distant or busy members must not look like a partition.
+                if !silent.is_empty() && now.mono < round.deadline + CONFIRM_TIMEOUT {
+                    self.rounds.insert(number, round);
+                    continue;
+                }
                 self.cancel_claim(&round.write);
                 let response = EngineResponse::Rejected(Rejection::NoMajority);
                 self.respond(round.write.ticket, response);

@@ -12,8 +12,8 @@ use super::*;
 use crate::clock::Stamp;
 use crate::wire::{TakenValue, WantedValue};
 
-/// How long a stored write waits for its confirmations, in milliseconds.
-const CONFIRM_TIMEOUT: u64 = 2_000;
+/// How long a write waits for a majority before and after it is stored, in milliseconds.
+pub(super) const CONFIRM_TIMEOUT: u64 = 3_000;
 /// The positions of the two values in the question to a peer.
 const OTHER_HOLDER: u32 = 0;
 const ANY_HOLDER: u32 = 1;

@@ -16,7 +16,7 @@ use troop_runtime::services::entities::{
 use crate::{Authority, ChangeOrigin, ChangeSource, WriteConcern};
 
 /// How long a claim waits for a majority to store it.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct PluginChanges(pub Arc<dyn Authority>);
 
