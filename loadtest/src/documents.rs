@@ -15,7 +15,7 @@ use crate::load::websocket::KEY as WEBSOCKET_KEY;
 use crate::load::{Protocol, Requests, grpc};
 use crate::peers::BODY;
 use crate::scenarios::{CredentialKind, GatewaySetup, RequestPath, RequestProfile, SpecialService};
-use crate::{live, mcp};
+use crate::{live, mcp, mcp_login};
 
 /// The name of the service of all routes.
 pub const SERVICE: &str = "plain";
@@ -141,13 +141,27 @@ fn special_service(kind: SpecialService, upstream: SocketAddr, live: SocketAddr)
             let config = json!({"mode": passing["mode"], "tools": tools});
             json!([mcp_route(mcp::PATH, config)])
         }
-        SpecialService::McpListener => {
+        SpecialService::McpListener
+        | SpecialService::McpSharedToken
+        | SpecialService::McpUserLogin => {
             let server = json!({"mode": "upstream-server", "tools_cache_ttl_seconds": 60});
             let listener = json!({"mode": "listener", "server": {"tag": "all"}});
-            json!([
+            let mut routes = [
                 mcp_route("/mcp-server", server),
-                mcp_route(mcp::PATH, listener)
-            ])
+                mcp_route(mcp::PATH, listener),
+            ];
+            if kind != SpecialService::McpListener {
+                let token = match kind {
+                    SpecialService::McpUserLogin => mcp_login::user_login(live),
+                    _ => mcp_login::shared_token(),
+                };
+                let plugins = [token, mcp_login::authentication(live)];
+                for (route, plugin) in routes.iter_mut().zip(plugins) {
+                    route["plugins"] = json!([route["plugins"][0], plugin]);
+                }
+                routes[0]["name"] = mcp_login::SERVER.into();
+            }
+            json!(routes)
         }
         SpecialService::Chat => {
             let config = json!({"route_type": "llm/v1/chat", "logging": {"log_statistics": true},
@@ -279,7 +293,18 @@ pub async fn requests(
         RequestPath::Events => vec![live::EVENTS.to_owned()],
         RequestPath::Chat => vec![live::CHAT.to_owned()],
         RequestPath::Grpc => vec![grpc::METHOD.to_owned()],
-        RequestPath::Mcp => return mcp::call(at, &key(0)).await,
+        RequestPath::Mcp => {
+            if setup.service == Some(SpecialService::McpUserLogin) {
+                mcp_login::connect_account(at).await?;
+            }
+            let credential = match setup.service {
+                Some(SpecialService::McpSharedToken | SpecialService::McpUserLogin) => {
+                    format!("Authorization: Bearer {}", key(0))
+                }
+                _ => format!("apikey: {}", key(0)),
+            };
+            return mcp::call(at, &credential).await;
+        }
     };
     let body = match asks.path {
         RequestPath::Chat => CHAT.to_owned(),

@@ -15,6 +15,7 @@ mod live;
 mod load;
 mod machine;
 mod mcp;
+mod mcp_login;
 mod measure;
 mod members;
 mod peers;

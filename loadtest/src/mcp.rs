@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::load::Requests;
 use crate::load::http1::{Http1Connection, connect};
+use crate::mcp_login::provider_response;
 
 pub const PATH: &str = "/mcp/";
 pub const TOOL: &str = "search";
@@ -22,17 +23,23 @@ fn text() -> String {
 
 /// Responds to the requests of a connection.
 pub async fn serve(stream: TcpStream) -> Result<()> {
-    let mut stream = BufReader::new(stream);
-    let (mut line, mut length) = (String::new(), 0);
+    let (address, mut stream) = (stream.local_addr()?, BufReader::new(stream));
+    let (mut line, mut length, mut of_provider) = (String::new(), 0, None);
     while stream.read_line(&mut line).await? > 0 {
         line.make_ascii_lowercase();
         if let Some(value) = line.strip_prefix("content-length:") {
             length = value.trim().parse()?;
+        } else if line.ends_with(" http/1.1\r\n") {
+            of_provider = provider_response(&line, address);
         } else if line == "\r\n" {
             let mut body = vec![0; std::mem::take(&mut length)];
             stream.read_exact(&mut body).await?;
             let message = serde_json::from_slice(&body).unwrap_or_default();
-            stream.write_all(response(&message).as_bytes()).await?;
+            let response = match of_provider.take() {
+                Some(body) => json_response(&body.to_string()),
+                None => response(&message),
+            };
+            stream.write_all(response.as_bytes()).await?;
         }
         line.clear();
     }
@@ -53,7 +60,12 @@ fn response(message: &Value) -> String {
         Some("tools/call") => json!({"content": [{"type": "text", "text": text()}]}),
         Some(_) => return empty("400 Bad Request"),
     };
-    let body = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#);
+    json_response(&format!(
+        r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#
+    ))
+}
+
+fn json_response(body: &str) -> String {
     format!(
         "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nMcp-Session-Id: \
             0123456789abcdef0123456789abcdef\r\nContent-Length: {}\r\n\r\n{body}",
@@ -61,15 +73,16 @@ fn response(message: &Value) -> String {
     )
 }
 
-/// Starts a session at a gateway, and returns a call of the tool that has worked.
-pub async fn call(at: SocketAddr, key: &str) -> Result<Requests> {
+/// Starts a session at a gateway, and returns a call of the tool that has worked. `credential`
+/// is a header.
+pub async fn call(at: SocketAddr, credential: &str) -> Result<Requests> {
     let post = |session: &str, mut message: Value| {
         message["jsonrpc"] = "2.0".into();
         let body = message.to_string();
         format!(
             "POST {PATH} HTTP/1.1\r\nHost: {at}\r\nAccept: application/json, text/event-stream\r\n\
                 Content-Type: application/json\r\nMCP-Protocol-Version: {VERSION}\r\n\
-                apikey: {key}\r\n{session}Content-Length: {}\r\n\r\n{body}",
+                {credential}\r\n{session}Content-Length: {}\r\n\r\n{body}",
             body.len()
         )
     };

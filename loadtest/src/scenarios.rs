@@ -73,6 +73,10 @@ pub enum SpecialService {
     /// With a rule for the tool's arguments.
     RuledMcp,
     McpListener,
+    /// A listener to which users log in. Its server gets one token for all of them.
+    McpSharedToken,
+    /// The same, but the server gets each user's own token.
+    McpUserLogin,
     McpStreams,
     Chat,
     Grpc,
@@ -484,6 +488,11 @@ pub static SCENARIOS: &[Scenario] = &[
         setup: serving(SpecialService::McpListener), beside: PeerLoad::Only(CONTEXT_FORGE),
         figures: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying"))],
         ..beside_unread(RequestProfile { connections: 8, ..CALL }) },
+    Scenario { name: "mcp-user-login", title: "An MCP call with a user's own login",
+        setup: serving(SpecialService::McpUserLogin), asks: CALL, beside: PeerLoad::Nothing,
+        reference: Some(ReferenceRun { name: TROOP_PLAIN,
+            setup: serving(SpecialService::McpSharedToken), asks: CALL }),
+        figures: &[over(TROOP_PLAIN, cpu("CPU, of a call with a shared token"))], ..SCENARIO },
     // what Troop accepts with 20,000 file descriptors
     Scenario { name: "mcp-streams", title: "7,000 open MCP streams", kind: ScenarioKind::Events,
         setup: serving(SpecialService::McpStreams), beside: PeerLoad::Nothing,

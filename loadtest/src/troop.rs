@@ -147,6 +147,11 @@ impl LaunchCommand {
         setup: &GatewaySetup,
         store: ConfigStore,
     ) -> Result<Troop, ScenarioError> {
+        // `user-login` needs a database.
+        let store = match setup.service {
+            Some(SpecialService::McpUserLogin) => ConfigStore::Embedded,
+            _ => store,
+        };
         let [http, h2c, https, tcp, admin, cluster] = free_addresses()?;
         let folder = place.folder("troop")?;
         let mut settings = vec![

@@ -16,8 +16,8 @@ use crate::in_memory::context;
 
 /// The top-level paths of entities that the role `operator` doesn't get.
 const WITHHELD_FROM_OPERATORS: &str = "acls basic-auths ca_certificates certificates \
-    header-cert-auths hmac-auths jwts key-auths key-auths-enc key-sets keys listeners mtls-auths \
-    oauth2 oauth2_tokens rbac sessions snis vaults";
+    header-cert-auths hmac-auths jwts key-auths key-auths-enc key-sets keys listeners \
+    mcp-approvals mtls-auths oauth2 oauth2_tokens rbac sessions snis vaults";
 
 /// Method, path and declaration of everything that needs a permission, also in a cluster.
 fn operations() -> Vec<(&'static str, String, Operation)> {

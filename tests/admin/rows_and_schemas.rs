@@ -126,9 +126,9 @@ pub fn samples() -> Vec<(&'static str, Value)> {
         }
         samples.push(("plugins", row));
     }
-    let approval = json!({"id": 44, "plugin": parent(100), "rule_plugin": "p", "nonce": "n",
+    let approval = json!({"id": 44, "plugin": parent(100), "endpoint": "p", "nonce": "n",
         "caller": "c", "caller_id": "c", "tool": "t", "arguments": "{}", "digest": "d",
-        "approvers": ["a"]});
+        "approvers": ["a"], "credential": "c"});
     samples.push(("mcp_approvals", approval));
     for (_, row) in &mut samples {
         row["id"] = Uuid::from_u128(row["id"].as_u64().expect("a number").into())

@@ -6,6 +6,7 @@
 )]
 
 mod acme;
+mod approvals;
 mod bodies;
 mod body_memory;
 mod cache_hits;
@@ -61,6 +62,7 @@ mod traffic;
 mod transformation;
 mod uploads;
 mod upstream_oauth;
+mod user_login;
 mod validation_limits;
 mod vault_references;
 mod webhooks;

@@ -12,6 +12,7 @@ mod client;
 mod command;
 mod folder;
 pub mod http2;
+pub mod mcp;
 mod message;
 mod namespaces;
 mod node;

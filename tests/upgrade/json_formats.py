@@ -121,11 +121,11 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
         f"followers.{versions.followers}": [
             *("FollowerGreeting", "MemberGreeting", "CopyNote"),
             *("Difference", "PageHead", "ChangesRequest", "ChangesHead"),
-            *("WriteRequest", "WriteOutcome", "PassedRequest", "PassedResponse", "FollowerReport", "MemberNews"),
+            *("WriteRequest", "ClaimRequest", "WriteOutcome", "PassedRequest", "PassedResponse", "FollowerReport", "MemberNews"),
         ],
         # they have no place for a version, so they can only be extended
         "cookies-and-redis.1": [*cookies, "StoredHead"],
-        "mcp-login.1": logins,
+        "mcp-login.1": [*logins, "UserTokens"],
         "usage-backup.1": ["BackupPage", "BackupPosition"],
         "sign-in.1": ["ProviderSession"],
         "upgrade.1": ["UpgradeOffer", "SuccessorReply", "DataReleased", "LimitCounts", *states],

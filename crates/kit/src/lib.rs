@@ -9,6 +9,7 @@ pub mod gzip;
 pub mod limits;
 pub mod llm_usage;
 pub mod logs;
+pub mod mcp_approval;
 pub mod mcp_call;
 pub mod mcp_user;
 pub mod media_type;

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use troop_plugin::Exchange;
+use uuid::Uuid;
 
+/// The entity that has the users' connections with servers.
+pub const CONNECTIONS: &str = "user_connections";
 /// The page on which users connect their accounts, below [`McpUser::pages`].
 pub const CONNECTIONS_PAGE: &str = "/oauth/connections";
 /// The page on which approvers decide about calls.
@@ -27,10 +30,14 @@ impl McpUser {
     }
 }
 
-/// Marks an inner request that wasn't served because its user must connect an account first. Has
-/// the link to the page for that.
+/// Marks an inner request that wasn't served because its user must connect an account first.
 #[derive(Default)]
-pub struct ConnectionRequired(pub String);
+pub struct ConnectionRequired {
+    /// The page for that.
+    pub link: String,
+    /// The ID that the row of [`CONNECTIONS`] will have.
+    pub connection: Uuid,
+}
 
 /// Marks the request of a browser that has signed in for the page with approvals.
 #[derive(Default)]

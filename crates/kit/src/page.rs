@@ -14,6 +14,7 @@ h1 { font-size: 1.5rem }
 dt { margin-top: 1rem; opacity: .7 }
 h2 { font-size: 1.125rem; margin: 2rem 0 0 }
 pre { white-space: pre-wrap; margin: 0; padding: .5rem; border: 1px solid }
+pre { direction: ltr; unicode-bidi: bidi-override }
 dd { margin: 0; overflow: hidden }
 button { font: inherit; margin: .5rem .5rem 0 0; padding: .5rem 1.5rem }";
 

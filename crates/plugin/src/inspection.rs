@@ -53,4 +53,5 @@ pub enum RouteProblemKind {
     McpToolChanged,
     McpNameCollision,
     McpUnmatchedRule,
+    McpWebhookFailing,
 }

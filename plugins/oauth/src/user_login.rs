@@ -21,27 +21,48 @@
 //! ```
 //!
 //! Put the plugin on the route of a listener's source. The listener's route needs
-//! [ai-mcp-oauth2](ai-mcp-oauth2.md) with `authorization_proxy` and the same `resource`. Register
-//! the gateway at the server's provider, with the redirect URI
-//! `<resource>/oauth/connections/<route>`. That has the name of the source's route, or else its ID.
+//! [ai-mcp-oauth2](ai-mcp-oauth2.md) with `authorization_proxy` and the same `resource`. A
+//! [how-to](../how-to/mcp-user-login.md) has a whole configuration.
+//!
+//! # The server's provider
+//! Without `issuer`, Troop asks the service's URL which provider it has (RFC 9728). Unless that
+//! provider has the server's origin, it must be at a public `https` address or in
+//! `allowed_private_networks`, and Troop connects to it without a proxy. It must support PKCE. For
+//! REST tools, set `issuer` or both endpoints. Also set `issuer` if the server must not choose who
+//! gets your `client_secret`.
+//!
+//! The redirect URI is `<resource>/oauth/connections/<route>`, with the name of the source's route,
+//! or else its ID. The gateway's client is the first of these:
+//!
+//! 1. The one in `client_id`, which you have registered with that URI.
+//! 2. The metadata document `<redirect URI>/client.json`, if the provider reads such documents and
+//!    `resource` has `https`. The provider must be able to reach it.
+//! 3. One that Troop registers for all nodes (RFC 7591), and again after 30 days. If the provider
+//!    refuses, the user sees its response.
 //!
 //! # Connect an account
 //! Users sign in at `<resource>/oauth/connections`, and connect or disconnect each server there.
 //! All of their clients can then use it, on all nodes. Until then, the server only has the tool
-//! `connect`, whose result has a link to that page. The link only works for its user.
+//! `connect`, whose result has a link to that page. The link only works for its user. Clients that
+//! declare URL elicitation are asked to open it, and open streams announce the new tools.
 //!
 //! `GET /user-connections` of the Admin API lists the connections, and `DELETE` ends one. A
 //! connection also ends after 90 days without use, if the provider rejects its refresh token, and
-//! if you change the service's URL, the provider or `client_id`.
+//! if you change the service's URL, `issuer`, `token_endpoint` or `client_id`. Troop then forgets
+//! the tokens, but doesn't revoke them at the provider.
 //!
 //! # Tokens
 //! A user's tokens can have 16 KiB together. They are stored encrypted, and neither clients, logs,
-//! exports nor the history get them. One node refreshes them for all, while the others wait up to
-//! 10 seconds. In a cluster, that needs a majority of the members. If the server responds with 401,
-//! Troop refreshes the token and repeats the request once.
+//! exports, the history nor the Admin API get them. Put `secrets` into a vault, so that a copy of
+//! the database can't decrypt them.
+//!
+//! One node refreshes the tokens for all, while the others wait up to 10 seconds. In a cluster,
+//! that needs a majority of the members. If the server responds with 401, Troop refreshes the token
+//! and repeats the request once.
 //!
 //! # Scope
-//! Route. The plugin doesn't work with `database = off` or on read-only followers.
+//! Route. Nodes with `database = off` and read-only followers can't use the plugin. They log that,
+//! and reject the route's requests. A control plane rejects the plugin.
 //!
 //! # Responses
 //! | Status | Reason |
@@ -51,6 +72,7 @@
 //! | 503 | The token has expired, and can't be refreshed at the moment |
 
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -91,6 +113,9 @@ impl Plugin for UserLogin {
     }
 
     fn new(config: Config, env: &Env) -> Result<Self, Violations> {
+        if !env.services.can_change_entities() {
+            return Err(Violations::entity(NEEDS_STORAGE));
+        }
         Ok(Self(Arc::new(Connector::new(config, env)?)))
     }
 
@@ -102,13 +127,10 @@ impl Plugin for UserLogin {
             let message = "This server needs a user who has logged in to its MCP listener";
             return Err(Reply::error(403, message));
         };
-        if !connector.can_store() {
-            return Err(Reply::unexpected(NEEDS_STORAGE));
-        }
 
         let account = connector.account(&user.id, service);
         let tokens = connector.current_tokens(&account).await;
-        let tokens = tokens.map_err(|error| rejection(connector, x, error))?;
+        let tokens = tokens.map_err(|error| rejection(connector, &account, x, error))?;
         authorize(x, &tokens);
 
         x.hooks().failover = Some(Box::new(RetryAfterRefresh {
@@ -122,11 +144,16 @@ impl Plugin for UserLogin {
 }
 
 fn authorize(x: &mut Exchange, tokens: &UserTokens) {
-    let value = format!("Bearer {}", tokens.access_token);
+    let value = ["Bearer ", &tokens.access_token].concat();
     headers::set(&mut x.request.headers, "Authorization", value);
 }
 
-fn rejection(connector: &Connector, x: &mut Exchange, error: ConnectionError) -> Reply {
+fn rejection(
+    connector: &Connector,
+    account: &Account,
+    x: &mut Exchange,
+    error: ConnectionError,
+) -> Reply {
     let (ConnectionError::Missing, Some(user)) = (&error, McpUser::of(x)) else {
         let message = "Your login at this server can't be refreshed at the moment; try again later";
         return Reply::error(503, message).because(error.to_string());
@@ -134,7 +161,8 @@ fn rejection(connector: &Connector, x: &mut Exchange, error: ConnectionError) ->
 
     let recipient = connector.link_for(&user.id);
     let link = format!("{}{CONNECTIONS_PAGE}?for={recipient}", user.pages);
-    x.shared::<ConnectionRequired>().0 = link;
+    let connection = account.id;
+    *x.shared() = ConnectionRequired { link, connection };
     Reply::error(401, "The user must connect their account")
 }
 
@@ -142,7 +170,7 @@ fn rejection(connector: &Connector, x: &mut Exchange, error: ConnectionError) ->
 /// it would take for the end of its own login.
 struct RetryAfterRefresh {
     connector: Arc<Connector>,
-    account: Account,
+    account: Rc<Account>,
     /// `None` after the retry.
     sent: Option<Arc<UserTokens>>,
     body: Option<Bytes>,
@@ -169,7 +197,8 @@ impl Failover for RetryAfterRefresh {
                 Some(sent) => self.connector.renew(&self.account, &sent).await,
                 None => Err(ConnectionError::Missing),
             };
-            let tokens = renewed.map_err(|error| rejection(&self.connector, x, error))?;
+            let tokens =
+                renewed.map_err(|error| rejection(&self.connector, &self.account, x, error))?;
             authorize(x, &tokens);
             x.request.body = self.body.take().map_or(Body::Empty, Body::Bytes);
             Ok(true)

@@ -4,11 +4,13 @@
 
 mod configuration;
 mod maintenance;
+mod once;
 mod quotas;
 pub mod topology;
 
 use configuration::*;
 use maintenance::*;
+use once::*;
 use quotas::*;
 use topology::Topology;
 
@@ -55,6 +57,19 @@ macro_rules! check_followers {
     };
 }
 
+/// These need nodes that can write, which data planes can't.
+macro_rules! check_claims {
+    ($topology:ident, $marks:tt) => {
+        check!(
+            $topology,
+            $marks,
+            an_approved_call_runs_once_even_in_a_partition,
+            a_users_token_is_refreshed_once_and_ends_everywhere,
+            a_code_is_redeemed_once_even_in_a_partition
+        );
+    };
+}
+
 /// These need followers with a choice of members.
 macro_rules! check_moves {
     ($topology:ident, $marks:tt) => {
@@ -72,6 +87,7 @@ mod members_with_followers {
     check_all_nodes!(MembersWithFollowers, []);
     check_followers!(MembersWithFollowers, []);
     check_moves!(MembersWithFollowers, []);
+    check_claims!(MembersWithFollowers, []);
     check!(
         MembersWithFollowers,
         [],
@@ -87,6 +103,7 @@ mod long {
 
     mod members {
         check_all_nodes!(Members, [ignore = "takes minutes"]);
+        check_claims!(Members, [ignore = "takes minutes"]);
         check!(
             Members,
             [ignore = "takes minutes"],
@@ -111,6 +128,7 @@ mod long {
 
     mod postgres {
         check_all_nodes!(Postgres, [ignore = "takes minutes, needs postgres"]);
+        check_claims!(Postgres, [ignore = "takes minutes, needs postgres"]);
         check!(
             Postgres,
             [ignore = "takes minutes, needs postgres"],
@@ -126,6 +144,10 @@ mod long {
             [ignore = "takes minutes, needs postgres"]
         );
         check_followers!(
+            PostgresWithFollowers,
+            [ignore = "takes minutes, needs postgres"]
+        );
+        check_claims!(
             PostgresWithFollowers,
             [ignore = "takes minutes, needs postgres"]
         );

@@ -98,6 +98,7 @@ udp-log: *closed
 upstream-jwt: {mode: jwks, key_set: set}
 upstream-oauth: {oauth: {token_endpoint: "http://127.0.0.1:9/", client_id: app, client_secret: secret}}
 upstream-timeout: {read_timeout: 30000}
+user-login: {resource: "http://127.0.0.1:9/mcp", secrets: [a-secret-of-more-than-thirty-two-bytes]}
 usage: {}
 usage-page: {}
 xml-threat-protection: {}

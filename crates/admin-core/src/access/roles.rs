@@ -143,6 +143,8 @@ static BUILT_IN: LazyLock<[BuiltInRole; 5]> = LazyLock::new(|| {
                 ("/cluster/barrier", &["create"], false),
                 ("/clustering/*", READ, false),
                 ("/ai-mcp-proxy/openapi", &["create"], false),
+                ("/user-connections", READ, false),
+                ("/user-connections/*", &["read", "delete"], false),
                 ("/circuit-breakers", READ, false),
                 ("/canaries", READ, false),
                 ("/canaries/*/rollback", DELETE, false),

@@ -14,6 +14,7 @@ pub mod certificate;
 pub mod fingerprint;
 pub mod grant;
 pub mod header_credentials;
+pub mod provider;
 pub mod revocable;
 pub mod token;
 pub mod token_cache;

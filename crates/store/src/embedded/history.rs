@@ -272,6 +272,12 @@ impl ChangeInProgress {
     }
 
     pub fn add(&mut self, row: EncodedChange) {
+        // The working data of plugins, such as users' tokens, can be deleted with its parent.
+        let entity = entities::entity(row.entity).filter(|entity| !entity.exported);
+        if entity.is_some_and(|entity| entity.record.foreign_keys().next().is_some()) {
+            return;
+        }
+
         match self.places.get(&(row.entity, row.id)) {
             Some(place) => self.rows[*place].after = row.after,
             None => {

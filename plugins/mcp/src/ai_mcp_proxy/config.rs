@@ -6,7 +6,7 @@ use schema::types::{HeaderName, Url};
 use schema::{Check, Field, FieldType, Object, Record, RecordType, Value, Violations};
 use serde::{Deserialize, Serialize};
 
-use super::approvals::row::ApprovalOptions;
+use super::approvals::config::ApprovalOptions;
 use super::arguments::config::RuleConfig;
 use super::renames::Renames;
 use super::resources::ResourceRule;

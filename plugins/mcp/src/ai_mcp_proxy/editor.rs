@@ -14,6 +14,7 @@ use super::rights::Caller;
 use super::watch::RouteWatch;
 use crate::kit::json::{ValueEditor, field, fields, quoted, unquoted};
 use crate::kit::list::{ListEntry, ListKind};
+use crate::kit::outline::Place;
 use crate::kit::scan::{MessageEditor, ScanError, Spot};
 
 /// Takes the place of a resource that a prompt embeds, and that the caller may not read.
@@ -158,10 +159,12 @@ impl ValueEditor<Spot> for ResponseEditor {
             Spot::List(kind) => return self.list(kind, raw),
             Spot::CacheScope => return Ok(Some(quoted("private"))),
             Spot::RequestState | Spot::TaskId => {
-                let handle = self.handles.as_ref().zip(unquoted(raw));
-                return Ok(
-                    handle.map(|(handles, own)| quoted(&handles.seal(&self.policy.keys, &own)))
-                );
+                let place = match spot {
+                    Spot::RequestState => Place::RequestState,
+                    _ => Place::TaskId,
+                };
+                let (handle, keys) = (self.handles.as_ref().zip(unquoted(raw)), &self.policy.keys);
+                return Ok(handle.map(|(handles, own)| quoted(&handles.seal(keys, place, &own))));
             }
             Spot::PromptContent if self.embeds_denied_resource(raw) => {
                 tracing::debug!("removed a resource from an MCP prompt: an ACL denies the caller");

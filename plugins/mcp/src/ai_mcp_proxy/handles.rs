@@ -6,6 +6,7 @@ use troop_kit::seal::{SealKeys, SealKind, SealOwner};
 use troop_model::Upstream;
 use troop_plugin::exchange::hooks::PinnedTarget;
 use troop_plugin::{Exchange, Reply};
+use uuid::Uuid;
 
 use super::rights::seal_owner;
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
@@ -23,6 +24,33 @@ pub struct HandleHome {
     /// The key of a listener's source.
     pub source: u64,
     pub replica: Option<Replica>,
+}
+
+/// Lets an approved call continue once. It is sealed into the `requestState` of its response.
+#[derive(Clone, Copy)]
+pub struct ApprovedCall {
+    /// A hash of the caller, the tool and the arguments.
+    pub call: Uuid,
+    /// Random. The request that continues the call claims it.
+    pub step: Uuid,
+    /// A Unix time in seconds.
+    pub expires: u64,
+}
+
+impl ApprovedCall {
+    fn read(data: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            call: Uuid::from_bytes(take(data)?),
+            step: Uuid::from_bytes(take(data)?),
+            expires: u64::from_be_bytes(take(data)?),
+        })
+    }
+
+    fn write(&self, data: &mut Vec<u8>) {
+        data.extend(self.call.as_bytes());
+        data.extend(self.step.as_bytes());
+        data.extend(self.expires.to_be_bytes());
+    }
 }
 
 /// A handle that the client has sent.
@@ -44,6 +72,11 @@ pub struct Handles {
     foreign: Option<Place>,
     /// Of the server that responds.
     pub home: HandleHome,
+    /// The approved call that the request wants to continue. Such a request must be checked like
+    /// one that needs an approval.
+    pub continued: Option<ApprovedCall>,
+    /// Is set if the request has used an approval.
+    pub approved: Option<ApprovedCall>,
 }
 
 impl Handles {
@@ -75,6 +108,13 @@ impl Handles {
                 Some(original) => edits.push((place, original)),
                 None => self.foreign = Some(place),
             }
+        }
+
+        // No other request is checked for approvals.
+        if self.continued.is_some()
+            && outline.string(Place::Method).as_deref() != Some("tools/call")
+        {
+            self.foreign = Some(Place::RequestState);
         }
         edits
     }
@@ -126,8 +166,12 @@ impl Handles {
         };
 
         // Version 741415d9 writes no digest, and ignores one.
-        if !data.is_empty() && data != digest(original) {
+        if !data.is_empty() && take::<16>(&mut data)? != digest(original) {
             return None;
+        }
+        if !data.is_empty() {
+            let approved = ApprovedCall::read(&mut data).filter(|_| place == Place::RequestState);
+            self.continued = Some(approved?);
         }
 
         self.opened.push(OpenedHandle {
@@ -156,17 +200,22 @@ impl Handles {
     }
 
     /// A handle for the client. A task keeps its ID, even if another replica has responded.
-    pub fn seal(&self, keys: &SealKeys, original: &str) -> String {
+    pub fn seal(&self, keys: &SealKeys, place: Place, original: &str) -> String {
         let mut tasks = self
             .opened
             .iter()
             .filter(|handle| handle.place != Place::RequestState);
-        if let Some(known) = tasks.find(|task| task.original == original) {
+        if place != Place::RequestState
+            && let Some(known) = tasks.find(|task| task.original == original)
+        {
             return known.sent.clone();
         }
         let mut data = self.home.source.to_be_bytes().to_vec();
         Replica::write(self.home.replica, &mut data);
         data.extend(digest(original));
+        if let (Some(approved), Place::RequestState) = (&self.approved, place) {
+            approved.write(&mut data);
+        }
         keys.seal(SealKind::Handle, &self.owner, data) + "." + original
     }
 }

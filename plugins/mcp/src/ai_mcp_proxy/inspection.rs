@@ -322,6 +322,7 @@ fn problems(node: &InspectedRoutes) -> Vec<RouteProblem> {
             .collect(),
     );
     let mut problems = unmatched_rules(node);
+    problems.extend(node.routes.iter().filter_map(failing_webhook));
     for own in &node.routes {
         let Some(policy) = policy_of(own).filter(|policy| !policy.config.mode.has_rest_tools())
         else {
@@ -355,6 +356,15 @@ fn problems(node: &InspectedRoutes) -> Vec<RouteProblem> {
         }
     }
     problems
+}
+
+fn failing_webhook(own: &PluginRoute) -> Option<RouteProblem> {
+    let failure = policy_of(own)?.webhook.as_ref()?.failure()?;
+    Some(RouteProblem {
+        route: own.0.route.id,
+        kind: RouteProblemKind::McpWebhookFailing,
+        items: vec![failure],
+    })
 }
 
 fn unmatched_rules(node: &InspectedRoutes) -> Vec<RouteProblem> {

@@ -135,19 +135,38 @@
 //!
 //! # Approvals
 //! A rule such as `{action: approve, approvers: [finance]}` holds a call back. The model gets a
-//! link, and `approvals.webhook` gets the request's `id`, `caller`, `tool` and `url`. After an
-//! approval, the same caller can repeat the call with the same arguments, and it runs once.
+//! link, and `approvals.webhook` gets the request's `id`, `caller`, `tool` and `url`.
+//! If that fails, the alert `mcp_webhook_failing` opens. After an approval, the same caller can
+//! repeat the call with the same arguments, and it runs once on one node.
+//!
+//! A [how-to](../how-to/mcp-approvals.md) has a whole configuration.
 //!
 //! Approvers sign in at `<resource>/oauth/approvals`, if the route has `ai-mcp-oauth2` with
-//! `authorization_proxy`. They see the caller and all arguments. Callers can only approve their own
-//! calls if `approvers` has `self`. Operators can list the requests at `/mcp-approvals` of the
-//! Admin API, and decide by setting their `status` to `approved` or `denied`.
+//! `authorization_proxy`. They see the caller and all arguments. Nobody can approve there what they
+//! or their consumer have called, except callers themselves if `approvers` has `self`.
 //!
-//! The caller needs a credential, and the arguments can have 64 KiB. A caller can have 20 requests,
-//! and a plugin 10,000. They are stored, and [encrypted](../how-to/encrypt.md) like other secrets.
-//! Without a database, or without a majority of a cluster, the call doesn't run. An approval is
-//! used up even if the call then fails or a limit rejects it. If the server asks the client for
-//! input with a `requestState`, continuing the call needs another approval.
+//! The console and `/mcp-approvals` of the Admin API have the requests too. There, roles decide who
+//! may `PATCH` the `status` to `approved` or `denied`, and `approvers` doesn't apply. A team only
+//! gets the requests of its own rules, and a `viewer` sees no arguments. Add the `nonce` that you
+//! have seen, so that you never decide about a later request for the same call.
+//!
+//! The first decision counts, and a later one gets 409. `DELETE` withdraws a request. The node's
+//! log has each decision with the target `audit`, and `logging.log_audits` adds the approver and
+//! the arguments' digest to the call that uses it.
+//!
+//! An approval is used after all limits have admitted the call. It is gone even if the call then
+//! fails, and Troop doesn't retry such a call. If the server asks the client for input, its
+//! `requestState` continues exactly this call once, within another `approvals.ttl`. Approvers don't
+//! see that input. A server that asks without a `requestState` needs a second approval.
+//!
+//! The caller needs a credential, and the arguments can have 64 KiB as indented JSON. The rules of
+//! a plugin can have 20 requests of each caller and 10,000 in all. Decided ones count until they
+//! are used or expire. With `database = off`, on read-only followers, and without a majority of a
+//! cluster's members, the call doesn't run.
+//!
+//! The arguments are stored encrypted, and neither exports nor the history get them. The default
+//! key is derived from the plugin's ID, so a copy of the whole database has it too. To prevent
+//! that, put `approvals.secrets` into a vault, or [encrypt secrets](../how-to/encrypt.md).
 //!
 //! # Resources
 //! An entry of `resources` has a URI, or a template in which `{name}` stands for a segment and
@@ -432,6 +451,7 @@ use schema::{EntitySchema, EntityType, Object, Violations};
 use serde::Deserialize;
 use troop_http::Method;
 use troop_kit::limits::plans::DeferredQuota;
+use troop_kit::mcp_approval::McpApproval;
 use troop_kit::mcp_user::ApproverVisit;
 use troop_model::PluginRow;
 use troop_plugin::endpoint::PluginEndpoints;
@@ -450,7 +470,6 @@ use crate::kit::VERSION_HEADER;
 use crate::kit::error::{RpcResult, shortened};
 use crate::kit::message::ClientMessage;
 use approvals::page::ApprovalsPage;
-use approvals::row::McpApproval;
 use call::{CallState, MAX_PAYLOAD, OpenCall, SavedCall};
 use config::{Config, ProxyMode};
 use listener::McpListener;
@@ -512,6 +531,7 @@ impl Plugin for AiMcpProxy {
         .sealing_with_id()
         .with_quotas(limits::quotas)
         .with_rules(arguments::config::are_loosened)
+        .changing_entities(arguments::config::why_storage_is_needed)
         .serving_mcp();
     type Config = Config;
 

@@ -21,7 +21,7 @@ use super::listener::table::SourceTable;
 use super::policy::{Policy, Rules};
 use super::rights::{Caller, seal_owner};
 use super::screen::{LogFilter, NotificationScreen};
-use super::{input, pins, plan};
+use super::{approvals, input, pins, plan};
 use crate::kit::error::{ErrorForm, RpcError, RpcResult};
 use crate::kit::json::quoted;
 use crate::kit::list::{ListKind, Primitive};
@@ -63,6 +63,11 @@ pub async fn access(
         let mut edits = handles.open_all(&policy.keys, &message.outline);
         if state.session.is_none() {
             keep_callers_apart(message, &handles)?;
+        } else if message.outline.raw(Place::RequestState).is_some()
+            && policy.approvers().next().is_some()
+        {
+            // A session must be no way to send the bare state of an approved call.
+            handles.require_own()?;
         }
         replica = replica.or(handles.replica());
 
@@ -84,7 +89,9 @@ pub async fn access(
                 .admission(x, &editor.caller)
                 .check_pin(&rules, is_approved)?;
         }
-        if policy.has_argument_rules {
+
+        let mut held = None;
+        if policy.has_argument_rules || handles.continued.is_some() {
             let call = ToolCall {
                 message: &message.outline,
                 rest_tool: None,
@@ -92,10 +99,13 @@ pub async fn access(
             };
             let mut admission = state.admission(x, &editor.caller);
             let needed = admission.check_arguments([&rules], &call)?;
-            if !needed.is_empty() {
-                Box::pin(admission.use_approvals(&needed, policy, &rules, call.message)).await?;
+            if !needed.is_empty() || handles.continued.is_some() {
+                let source = (&**policy, rules);
+                let found = admission.find_approvals(&needed, source, call.message, &handles);
+                held = Some(Box::pin(found).await?);
             }
         }
+
         if message.method == "tools/call" && DeferredQuota::of(x).is_some() {
             Box::pin(plan::charge_call(x, plan::cost(&[rules]))).await?;
         }
@@ -103,6 +113,12 @@ pub async fn access(
             // boxed to keep the future small for routes without limits
             Box::pin(state.admission(x, &editor.caller).count(&[rules], message)).await?;
         }
+        if let Some(call) = held {
+            let mut admission = state.admission(x, &editor.caller);
+            handles.approved = Some(Box::pin(admission.use_approvals(&call)).await?);
+            approvals::forbid_retries(x);
+        }
+
         if let Some(task) = message.named_place().and_then(|place| handles.at(place))
             && x.request.headers.contains(NAME_HEADER)
         {

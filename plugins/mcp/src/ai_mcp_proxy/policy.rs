@@ -13,6 +13,7 @@ use troop_model::is_derived_id;
 use troop_plugin::{Env, Exchange, Services};
 use uuid::Uuid;
 
+use super::approvals::webhook::Webhook;
 use super::arguments::ArgumentRule;
 use super::config::{AccessList, Config, Pinning};
 use super::limits::{self, CallLimit};
@@ -41,6 +42,7 @@ pub struct Policy {
     names: AclNames,
     pub has_acls: bool,
     pub has_argument_rules: bool,
+    pub webhook: Option<Arc<Webhook>>,
     /// Whether clients may get other lists than servers send.
     pub changes_lists: bool,
     pub pinning: Pinning,
@@ -125,8 +127,11 @@ impl Policy {
             .take()
             .filter(|all| !all.is_empty());
         let limits = config.rate_limiting.limits.iter().flatten();
+        let approvals = config.approvals.as_ref();
+        let webhook = approvals.and_then(|options| options.webhook.as_deref());
         Ok(Self {
             id: env.id,
+            webhook: webhook.map(|url| Arc::new(Webhook::new(url, &env.services.http))),
             has_argument_rules: tools.values().any(|tool| !tool.argument_rules.is_empty()),
             tools,
             prompts,
@@ -176,6 +181,12 @@ impl Policy {
             .chain(argument_rules.filter_map(ArgumentRule::callers))
             .chain(self.prompts.values())
             .chain(self.resources.iter().map(|rule| &rule.acl))
+    }
+
+    /// The entries of `approvers` in all rules.
+    pub fn approvers(&self) -> impl Iterator<Item = &String> {
+        let argument_rules = self.tools.values().flat_map(|tool| &tool.argument_rules);
+        argument_rules.flat_map(ArgumentRule::approvers)
     }
 
     /// Whether ACLs or rules for arguments may reject a request.

@@ -11,6 +11,7 @@ use troop_plugin::lint::Mistake;
 use troop_plugin::{ConfigView, Env, Services, registry};
 use uuid::Uuid;
 
+use super::approvals::SELF;
 use super::config::{ConsumerIdentifier, ProxyMode};
 use super::discovery::{policy_of, sources_of};
 use super::layout;
@@ -211,6 +212,9 @@ impl RuleSearch<'_> {
         }
 
         let names = policy.default_tool_rules().behind(endpoint).names;
+        for name in policy.approvers().filter(|name| *name != SELF) {
+            self.check_entry(policy, name, (&names.subject, names.with_groups), routes);
+        }
         for acl in policy.all_acls() {
             for name in acl.allow.iter().flatten() {
                 self.check_entry(policy, name, (&names.subject, names.with_groups), routes);

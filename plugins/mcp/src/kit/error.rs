@@ -14,6 +14,8 @@ pub const RESOURCE_NOT_FOUND: i64 = -32002;
 pub const HEADER_MISMATCH: i64 = -32020;
 pub const MISSING_CAPABILITY: i64 = -32021;
 pub const UNSUPPORTED_VERSION: i64 = -32022;
+/// Only in the revision 2025-11-25.
+pub const URL_ELICITATION_REQUIRED: i64 = -32042;
 
 pub type RpcResult<T> = Result<T, RpcError>;
 
@@ -143,7 +145,9 @@ pub fn implementation() -> Value {
 /// A response with a result of the gateway, which is an object.
 pub fn response(id: &str, mut result: Value, is_modern: bool) -> String {
     if is_modern {
-        result["resultType"] = "complete".into();
+        if result["resultType"].is_null() {
+            result["resultType"] = "complete".into();
+        }
         result["_meta"]["io.modelcontextprotocol/serverInfo"] = implementation();
     }
     format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#)

@@ -20,6 +20,7 @@ use super::entities::{
     OAuth2AuthorizationCode, OAuth2Credential, OAuth2Token, create, delete, refers_to,
 };
 use super::{OAuth2, secret};
+use crate::kit::changed_row;
 
 /// Maximum lifetime of an entity, in seconds.
 const MAX_TTL: f64 = 100_000_000.0;
@@ -27,6 +28,10 @@ const MAX_TTL: f64 = 100_000_000.0;
 const MAX_OWN: usize = 10_000;
 /// Maximum number of tokens to delete at once.
 const MAX_DELETED: usize = 100;
+
+/// A claim only has to last until the deletion of its code or token has reached the other members.
+/// If its winner fails, the token works again after this time.
+const CLAIM_TIME: Duration = Duration::from_secs(300);
 
 const CLIENT_CREDENTIALS: &str = "client_credentials";
 
@@ -161,7 +166,8 @@ impl OAuth2 {
             scope: code.scope.as_deref(),
             refreshable: true,
         };
-        self.claim(code.id, invalid_code()).await?;
+        self.claim::<OAuth2AuthorizationCode>(code.id, invalid_code())
+            .await?;
         let used = delete::<OAuth2AuthorizationCode>(code.id);
         self.issue(x, grant, Some(used), invalid_code()).await
     }
@@ -200,7 +206,8 @@ impl OAuth2 {
             scope: token.scope.as_deref(),
             refreshable: true,
         };
-        self.claim(token.id, invalid_refresh_token()).await?;
+        self.claim::<OAuth2Token>(token.id, invalid_refresh_token())
+            .await?;
         let used = delete::<OAuth2Token>(token.id);
         self.issue(x, grant, Some(used), invalid_refresh_token())
             .await
@@ -208,15 +215,24 @@ impl OAuth2 {
 
     /// Wins the right to use a code or refresh token. Deleting it isn't enough, as both sides of a
     /// partition could do that.
-    async fn claim(&self, id: Uuid, taken: RequestError) -> Result<(), EndpointError> {
-        // The claim only has to last until the deletion has reached the other members.
-        let lifetime = Duration::from_secs(300);
+    async fn claim<T>(&self, id: Uuid, used: RequestError) -> Result<(), EndpointError>
+    where
+        T: schema::EntityType + Send + Sync + 'static,
+    {
         let key = format!("oauth2.{id}");
-        match self.services.entities.claim(key, lifetime).await {
-            Ok(()) => Ok(()),
-            Err(ClaimError::Taken) => Err(taken.into()),
-            Err(error) => Err(self.unavailable(&error)),
+        let Err(error) = self.services.entities.claim(key, CLAIM_TIME).await else {
+            return Ok(());
+        };
+
+        // The winner may have failed. A client must then keep its token, and try again later.
+        let deleted = || {
+            let current = self.services.configuration.load()?;
+            current.get::<T>(id).is_none().then_some(())
+        };
+        if error == ClaimError::Taken && changed_row::wait_for(deleted).await.is_some() {
+            return Err(used.into());
         }
+        Err(self.unavailable(&error))
     }
 
     fn unavailable(&self, error: &dyn std::error::Error) -> EndpointError {

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use troop_kit::auth::grant::{AccessGrant, claim_at, values};
 
 use super::config::{AuthMethod, ParamType};
-use crate::kit::provider::issued::{OidcTokens, claims};
+use crate::kit::provider::claims::unverified_claims;
+use crate::kit::provider::issued::OidcTokens;
 
 /// An authenticated client.
 #[derive(Clone, Serialize, Deserialize)]
@@ -73,8 +74,8 @@ impl OidcIdentity {
 
     /// Reads the claims of the tokens again.
     pub fn read_tokens(&mut self) {
-        self.access_token = claims(&self.tokens.access_token);
-        self.id_token = self.tokens.id_token.as_deref().and_then(claims);
+        self.access_token = unverified_claims(&self.tokens.access_token);
+        self.id_token = self.tokens.id_token.as_deref().and_then(unverified_claims);
     }
 
     /// The claim at a path. The response of the token endpoint is the last source for `scope`.

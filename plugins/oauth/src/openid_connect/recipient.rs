@@ -10,7 +10,8 @@ use super::OpenIdConnect;
 use super::config::AuthMethod;
 use super::identity::OidcIdentity;
 use crate::kit::access_token::check_certificate;
-use crate::kit::provider::{OidcFailure, issued};
+use crate::kit::provider::OidcFailure;
+use crate::kit::provider::claims::unverified_claims;
 
 /// The claims that name the application which has asked for a token: in OpenID Connect, in RFC
 /// 9068, in version 1 of Microsoft Entra ID, and in Okta.
@@ -29,7 +30,7 @@ impl OpenIdConnect {
 
         // The claims of a token that the provider has accepted are authentic too.
         let own = identity.access_token.clone();
-        let own = own.or_else(|| issued::claims(&identity.tokens.access_token));
+        let own = own.or_else(|| unverified_claims(&identity.tokens.access_token));
         let mut sources = own.iter().chain(&identity.introspection);
 
         if self.config.access.ignore_certificate_binding != Some(true) {

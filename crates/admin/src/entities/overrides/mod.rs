@@ -4,6 +4,7 @@ mod certificates;
 mod consumer_groups;
 mod consumers;
 pub mod details;
+mod mcp;
 pub mod plugins;
 mod suspensions;
 pub mod target_health;
@@ -18,6 +19,7 @@ pub fn endpoints(table: &mut EndpointTable) {
     certificates::endpoints(table);
     consumer_groups::endpoints(table);
     consumers::endpoints(table);
+    mcp::endpoints(table);
     plugins::endpoints(table);
     suspensions::endpoints(table);
     targets::endpoints(table);

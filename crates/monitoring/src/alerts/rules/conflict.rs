@@ -26,11 +26,12 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
 /// The alerts for a node's own report.
 pub fn of_records(conflicts: &[RecordStatus], round: &AlertRound) -> Vec<Alert> {
     let conflicts = conflicts.iter().filter(|status| {
-        // tokens of deleted clients are cleaned up
-        let is_issued = entities::entity(&status.key.kind).is_some_and(|kind| kind.issued);
+        // Nobody has to resolve the conflicts of rows that plugins make, such as tokens and claims.
+        let kind = entities::entity(&status.key.kind);
+        let is_of_plugin = kind.is_some_and(|kind| !kind.is_configuration());
         let has_lost =
             !status.effective || !status.lost.is_empty() || lost_edits(status).next().is_some();
-        has_lost && !is_issued && !is_command(&status.key)
+        has_lost && !is_of_plugin && !is_command(&status.key)
     });
     let mut alerts = Vec::new();
     for status in conflicts.take(MAX_NAMED) {

@@ -1,4 +1,5 @@
-//! MCP servers that fail, change their tools or have the same names, and rules that match nothing.
+//! MCP servers that fail, change their tools or have the same names, rules that match nothing, and
+//! webhooks for approvals that fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +41,11 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
                 AlertRule::McpUnmatchedRule,
                 "has MCP rules that match nothing",
                 "correct or remove them in the route's ai-mcp-proxy",
+            ),
+            RouteProblemKind::McpWebhookFailing => (
+                AlertRule::McpWebhookFailing,
+                "has a webhook for approvals that is failing",
+                "approvers may not know of the calls that wait for them",
             ),
         };
         let mut alert = round.open(rule, AlertEntity::of(round.catalog.get("routes", &route)?));

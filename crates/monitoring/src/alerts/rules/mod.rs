@@ -62,6 +62,8 @@ pub enum AlertRule {
     McpNameCollision,
     /// An MCP rule names a tool or a caller that it can't match.
     McpUnmatchedRule,
+    /// The webhook for approvals hasn't got a request.
+    McpWebhookFailing,
     Certificate,
     Credential,
     /// A node can't store changes, or has no room for all rate-limit counters.
@@ -111,6 +113,7 @@ impl AlertRule {
             Self::McpToolChanged => ("mcp_tool_changed", &[]),
             Self::McpNameCollision => ("mcp_name_collision", &[]),
             Self::McpUnmatchedRule => ("mcp_unmatched_rule", &[]),
+            Self::McpWebhookFailing => ("mcp_webhook_failing", &[]),
             Self::Certificate => ("certificate", &[WarnsAhead]),
             Self::Credential => ("credential", &[WarnsAhead]),
             Self::Store => ("store", &[]),

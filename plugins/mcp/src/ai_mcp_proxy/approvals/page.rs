@@ -1,24 +1,23 @@
 //! The page on which approvers decide. `ai-mcp-oauth2` has signed them in, and checked their form.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use schema::{EntityType, Object};
 use troop_http::query::{self, QueryValue};
+use troop_kit::mcp_approval::{ApprovalStatus, DecisionError, McpApproval};
 use troop_kit::mcp_user::{APPROVALS_PAGE, ApproverVisit, McpUser};
 use troop_kit::page::{escape, page};
 use troop_plugin::{Exchange, Reply};
-use troop_runtime::services::entities::EntityChange;
+use uuid::Uuid;
 
-use super::row::{ApprovalStatus, McpApproval};
-use super::{caller_id, current_row, display_name, lifetime};
+use super::text::visible;
+use super::{CallerId, SELF, current_row, display_name};
 use crate::ai_mcp_proxy::config::AccessList;
 use crate::ai_mcp_proxy::listener::sources::Source;
 use crate::ai_mcp_proxy::policy::Policy;
 use crate::ai_mcp_proxy::rights::Caller;
 
-/// The entry of `approvers` that lets callers confirm their own calls.
-pub const SELF: &str = "self";
 /// Maximum number of requests in the list.
 const MAX_LISTED: usize = 100;
 
@@ -37,10 +36,9 @@ impl ApprovalsPage<'_> {
             Some(id) => {
                 let row = id.parse().ok();
                 let row = row.and_then(|id| current_row(&self.endpoint.services, id));
-                let found = row.and_then(|row| Some((self.deciding_policy(&row, &caller)?, row)));
-                match (found, form) {
-                    (Some((policy, row)), Some(form)) => self.decide(policy, &row, form).await,
-                    (Some((_, row)), None) => self.show(&row),
+                match (row.filter(|row| self.may_decide(row, &caller)), form) {
+                    (Some(row), Some(form)) => self.decide(&row, form).await,
+                    (Some(row), None) => self.show(&row),
                     (None, _) => {
                         let text =
                             "<p>It has expired or has been used, or you can't approve it.</p>";
@@ -52,25 +50,29 @@ impl ApprovalsPage<'_> {
         reply.header("Cache-Control", "no-store")
     }
 
-    /// The plugin with the request's rule, if this visitor may decide about it.
-    fn deciding_policy(&self, row: &McpApproval, visitor: &Caller) -> Option<&Policy> {
+    /// The plugins whose rules apply to the calls that this endpoint receives.
+    fn policies(&self) -> impl Iterator<Item = &Policy> {
         let of_sources = self.sources.iter().map(|source| &*source.policy);
-        let mut policies = of_sources.chain([self.endpoint]);
-        let policy = policies.find(|policy| row.is_of(policy.id));
-        let policy = policy.filter(|_| row.plugin.id == self.endpoint.id)?;
+        of_sources.chain([self.endpoint])
+    }
 
-        let is_approver = if caller_id(self.x)? == row.caller_id {
-            row.approvers.iter().any(|entry| entry == SELF)
-        } else {
-            let others = row.approvers.iter().filter(|entry| *entry != SELF);
-            let acl = AccessList {
-                allow: Some(others.cloned().collect()),
-                deny: None,
-            };
-            let names = policy.default_tool_rules().behind(self.endpoint).names;
-            names.judge(&acl, visitor).is_allowed
+    fn may_decide(&self, row: &McpApproval, visitor: &Caller) -> bool {
+        let policy = self.policies().find(|policy| policy.id == row.plugin.id);
+        let policy = policy.filter(|_| row.endpoint.parse() == Ok(self.endpoint.id));
+        let (Some(policy), Some(visitor_id)) = (policy, CallerId::of(self.x)) else {
+            return false;
         };
-        is_approver.then_some(policy)
+        if visitor_id.may_have_made(row) {
+            return visitor_id.has_made(row) && row.approvers.iter().any(|entry| entry == SELF);
+        }
+
+        let others = row.approvers.iter().filter(|entry| *entry != SELF);
+        let acl = AccessList {
+            allow: Some(others.cloned().collect()),
+            deny: None,
+        };
+        let names = policy.default_tool_rules().behind(self.endpoint).names;
+        names.judge(&acl, visitor).is_allowed
     }
 
     fn url(&self) -> String {
@@ -79,16 +81,16 @@ impl ApprovalsPage<'_> {
     }
 
     fn list(&self, visitor: &Caller) -> Reply {
-        let mut rows = (self.x.configuration).children::<McpApproval>("plugin", self.endpoint.id);
-        rows.retain(|row| {
-            row.status == ApprovalStatus::Pending && self.deciding_policy(row, visitor).is_some()
-        });
+        let plugins: BTreeSet<Uuid> = self.policies().map(|policy| policy.id).collect();
+        let of_plugin = |id| self.x.configuration.children::<McpApproval>("plugin", id);
+        let mut rows: Vec<_> = plugins.into_iter().flat_map(of_plugin).collect();
+        rows.retain(|row| row.status == ApprovalStatus::Pending && self.may_decide(row, visitor));
         rows.sort_by_key(|row| row.created_at);
 
         let (url, count) = (escape(&self.url()), rows.len());
         let mut content = format!("<p>Calls that wait for your decision: {count}</p>\n<ul>");
         for row in rows.iter().take(MAX_LISTED) {
-            let (id, tool, caller) = (row.id, escape(&row.tool), escape(&row.caller));
+            let (id, tool, caller) = (row.id, name(&row.tool), name(&row.caller));
             let _ = write!(
                 content,
                 r#"<li><a href="{url}?id={id}"><bdi>{tool}</bdi></a> for <bdi>{caller}</bdi>"#
@@ -98,8 +100,9 @@ impl ApprovalsPage<'_> {
     }
 
     fn show(&self, row: &McpApproval) -> Reply {
-        let [caller, tool, arguments] =
-            [&row.caller, &row.tool, &row.arguments].map(|it| escape(it));
+        let (caller, tool) = (name(&row.caller), name(&row.tool));
+        let arguments = row.readable_arguments(&self.endpoint.services);
+        let arguments = escape(arguments.as_deref().unwrap_or("They can't be decrypted."));
         let (url, id, nonce) = (escape(&self.url()), row.id, escape(&row.nonce));
         let token = &self.visit.form_token;
 
@@ -134,50 +137,32 @@ can run once.</p>
         page(200, title, &content)
     }
 
-    async fn decide(&self, policy: &Policy, row: &McpApproval, form: &str) -> Reply {
-        // A page that is sent again must not approve a later request for the same call.
-        let is_open = row.status == ApprovalStatus::Pending
-            && parameter(form, "nonce").as_ref() == Some(&row.nonce);
-        let status = parameter(form, "status");
-        let status = status.filter(|status| is_open && ["approved", "denied"].contains(&&**status));
-        let Some(status) = status else {
-            return page(
-                409,
-                "Not decided",
-                "<p>This request has already been decided.</p>",
-            );
+    async fn decide(&self, row: &McpApproval, form: &str) -> Reply {
+        let status = parameter(form, "status").and_then(|name| ApprovalStatus::decision(&name));
+        let (Some(status), Some(nonce)) = (status, parameter(form, "nonce")) else {
+            return page(400, "Not decided", "<p>The form has no decision.</p>");
         };
 
-        if let Err(error) = self.store_decision(policy, row, &status).await {
-            let text = "<p>Somebody else has decided, or the gateway can't store this now.</p>";
-            return page(503, "Not decided", text).because(error.to_string());
-        }
-        Reply::empty(303).header("Location", format!("{}?id={}", self.url(), row.id))
+        let (services, approver) = (&self.endpoint.services, display_name(self.x));
+        let error = match row.decide(services, &nonce, status, &approver).await {
+            Ok(()) => {
+                let location = format!("{}?id={}", self.url(), row.id);
+                return Reply::empty(303).header("Location", location);
+            }
+            Err(error) => error,
+        };
+        let text = match error {
+            DecisionError::Decided => "<p>This request has already been decided.</p>",
+            DecisionError::Unreadable => "<p>Its arguments can't be shown, so deny it.</p>",
+            DecisionError::Unavailable(_) => "<p>The gateway can't store this now. Try later.</p>",
+        };
+        page(error.status(), "Not decided", text).because(error.to_string())
     }
+}
 
-    /// Of two approvers who decide at once, only one succeeds.
-    async fn store_decision(
-        &self,
-        policy: &Policy,
-        row: &McpApproval,
-        status: &str,
-    ) -> Result<(), Box<dyn std::error::Error>> {
-        let (entities, approver) = (&policy.services.entities, display_name(self.x));
-        let key = format!("ai-mcp-proxy.decide.{}", row.nonce);
-        entities.claim(key, lifetime(policy)).await?;
-
-        let (entity, id) = (McpApproval::entity(), row.id);
-        let fields = Object::from_iter([
-            ("status".to_owned(), status.into()),
-            ("decided_by".to_owned(), approver.as_str().into()),
-        ]);
-        let change = vec![EntityChange::Update { entity, id, fields }];
-        entities.change(change, Some(self.x.client.ip)).await?;
-
-        tracing::info!(target: "audit", %id, approver, status, caller = row.caller,
-            tool = row.tool, digest = row.digest, "decided about an MCP call");
-        Ok(())
-    }
+/// The HTML for a name that a caller or a server may have chosen.
+fn name(text: &str) -> String {
+    escape(&visible(text))
 }
 
 fn parameter(text: &str, name: &str) -> Option<String> {

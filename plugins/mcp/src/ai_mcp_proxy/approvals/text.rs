@@ -61,11 +61,16 @@ fn write_value(out: &mut String, json: &str, depth: usize) -> Option<()> {
     Some(())
 }
 
+fn write_string(out: &mut String, text: &str) {
+    out.push_str(&visible(&troop_json::quoted(text)));
+}
+
 /// Only letters, digits and printable ASCII stay as they are. Other characters can be invisible, or
 /// reverse the text around them.
-fn write_string(out: &mut String, text: &str) {
+pub fn visible(text: &str) -> String {
     const INVISIBLE_LETTERS: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
-    for character in troop_json::quoted(text).chars() {
+    let mut out = String::with_capacity(text.len());
+    for character in text.chars() {
         let is_letter = character.is_alphanumeric() && !INVISIBLE_LETTERS.contains(&character);
         if is_letter || matches!(character, ' '..='~') {
             out.push(character);
@@ -75,6 +80,7 @@ fn write_string(out: &mut String, text: &str) {
             let _ = write!(out, "\\u{unit:04x}");
         }
     }
+    out
 }
 
 #[cfg(test)]

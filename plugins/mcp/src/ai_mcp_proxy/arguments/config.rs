@@ -6,6 +6,7 @@ use serde::Deserialize;
 use troop_plugin::lint::Mistake;
 
 use super::keywords::{compile_strictly, loose_properties};
+use crate::ai_mcp_proxy::approvals::NEEDS_STORAGE;
 use crate::ai_mcp_proxy::config::ToolConfig;
 
 #[derive(Clone, Debug, PartialEq, Deserialize, Record)]
@@ -74,6 +75,14 @@ pub fn mistakes(tool: &ToolConfig) -> Vec<Mistake> {
     mistakes
 }
 
+/// Only a plugin that asks for approvals has to store anything.
+pub fn why_storage_is_needed(config: &Value) -> Option<&'static str> {
+    let tools = config["tools"].as_array()?.iter();
+    let mut rules = tools.filter_map(|tool| tool["rules"].as_array()).flatten();
+    let has_approvals = rules.any(|rule| rule["action"] == "approve");
+    has_approvals.then_some(NEEDS_STORAGE)
+}
+
 /// Whether the second configuration may allow a call that the rules of the first one deny. It is
 /// null if the plugin is gone.
 pub fn are_loosened(old: &Value, new: &Value) -> bool {
@@ -93,15 +102,22 @@ pub fn are_loosened(old: &Value, new: &Value) -> bool {
 }
 
 /// Schemas can't be compared, so this only holds if the change adds rules that deny, or removes
-/// rules that allow.
+/// rules that allow, or lets them ask for an approval.
 fn are_as_strict(mut old: &[RuleConfig], mut new: &[RuleConfig]) -> bool {
     loop {
         match (old.first(), new.first()) {
             (_, None) => return true,
-            (Some(was), Some(is)) if was == is => (old, new) = (&old[1..], &new[1..]),
+            (Some(was), Some(is)) if was == is || adds_approval(was, is) => {
+                (old, new) = (&old[1..], &new[1..]);
+            }
             (_, Some(is)) if is.action == RuleAction::Deny => new = &new[1..],
             (Some(was), _) if was.action == RuleAction::Allow => old = &old[1..],
             _ => return false,
         }
     }
+}
+
+fn adds_approval(old: &RuleConfig, new: &RuleConfig) -> bool {
+    (old.action, new.action) == (RuleAction::Allow, RuleAction::Approve)
+        && (&old.arguments, &old.callers) == (&new.arguments, &new.callers)
 }

@@ -62,6 +62,10 @@ impl ArgumentRule {
         self.callers.as_ref()
     }
 
+    pub fn approvers(&self) -> &[String] {
+        &self.approvers
+    }
+
     /// As with a `deny` list, a rule that denies is also for the callers that it can't identify.
     fn is_for(&self, rules: &Rules, caller: &Caller) -> bool {
         // Arguments are only checked here, so no later check can know more about the caller.

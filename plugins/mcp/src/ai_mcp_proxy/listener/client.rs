@@ -13,15 +13,17 @@ use troop_kit::auth::grant::{AccessGrant, TokenGroups, VerifiedLogin};
 use troop_kit::auth::is_identity;
 use troop_kit::form;
 use troop_kit::mcp_call::BodyTraceParent;
-use troop_kit::mcp_user::{ConnectionRequired, McpUser};
+use troop_kit::mcp_user::McpUser;
 use troop_plugin::Exchange;
 use troop_plugin::forwarded::is_forwarded;
 use troop_plugin::inner::{self, InnerError, InnerResponse, InnerRouting};
+use uuid::Uuid;
 
 use super::cache::ListenerCache;
 use super::credentials;
 use super::session::{ClientSession, ServerLink};
 use super::sources::{Source, plain_host, plain_path};
+use super::unconnected::require_connection;
 use crate::ai_mcp_proxy::gateway_error::{error_text, is_replica_gone};
 use crate::ai_mcp_proxy::handles::send_to;
 use crate::ai_mcp_proxy::policy::Policy;
@@ -75,6 +77,8 @@ pub struct ServerFailure {
 pub enum ServerFault {
     /// A plugin of its route has rejected the request.
     Rejected,
+    /// The user must connect their account. Their connection will have this ID.
+    Unconnected(Uuid),
     /// The replica of the session is gone.
     Gone,
     /// The client must start a new session to use this server.
@@ -85,6 +89,13 @@ pub enum ServerFault {
     /// The error is meant for the client as it is.
     Answer,
     Broken,
+}
+
+impl ServerFault {
+    /// Whether the route has turned down this caller, while it may serve others.
+    pub fn is_about_caller(self) -> bool {
+        matches!(self, Self::Rejected | Self::Unconnected(_))
+    }
 }
 
 impl From<RpcError> for ServerFailure {
@@ -166,7 +177,10 @@ impl ServerFailure {
 
         match self.kind {
             ServerFault::Answer | ServerFault::NeedsSession => return self.error,
-            ServerFault::Rejected | ServerFault::SessionLost | ServerFault::Status(400) => {}
+            ServerFault::Rejected
+            | ServerFault::Unconnected(_)
+            | ServerFault::SessionLost
+            | ServerFault::Status(400) => {}
             _ => source.watch.note_failure(&self.error.message),
         }
         let message = format!("{}: {}", source.name, self.error.message);
@@ -371,9 +385,7 @@ impl<'a> Visit<'a> {
         let response = sent.map_err(RpcError::from)?;
 
         let x = response.exchange();
-        if let Some(ConnectionRequired(link)) = x.find_shared() {
-            return Err(ServerFailure::connection_required(link));
-        }
+        require_connection(x)?;
 
         let status = x.original_status();
         let (kind, mut error) = match status {

@@ -18,6 +18,7 @@ use super::links::LinkUse;
 use super::relay::{Relay, mirror_arguments, translated, wrapped_id};
 use super::session::ServerLink;
 use super::sources::Source;
+use crate::ai_mcp_proxy::approvals::forbid_retries;
 use crate::ai_mcp_proxy::arguments::ToolCall;
 use crate::ai_mcp_proxy::call::{CallState, ServerCall};
 use crate::ai_mcp_proxy::config::Pinning;
@@ -208,7 +209,7 @@ impl Visit<'_> {
         let mut admission = state.admission(self.x, caller);
         rights.check(&mut admission)?;
         if found.list.connection_error.is_some() {
-            return Box::pin(self.call_connect(source)).await;
+            return Box::pin(self.call_connect(source, message)).await;
         }
 
         let mut inner = InnerSubject::default();
@@ -227,10 +228,14 @@ impl Visit<'_> {
             definition,
         };
         let needed = admission.check_arguments(rights.all(), &call)?;
-        if !needed.is_empty() {
-            let approved =
-                admission.use_approvals(&needed, self.policy, &nearest_rules, call.message);
-            Box::pin(approved).await?;
+
+        let mut handles = Handles::new(self.x);
+        let mut edits = handles.open_all(&self.policy.keys, &message.outline);
+        let mut held = None;
+        if message.method == "tools/call" && (!needed.is_empty() || handles.continued.is_some()) {
+            let plugins = (&**self.policy, nearest_rules);
+            let found = admission.find_approvals(&needed, plugins, call.message, &handles);
+            held = Some(Box::pin(found).await?);
         }
 
         if let Some(tool) = rest_tool {
@@ -241,6 +246,10 @@ impl Visit<'_> {
             request.shared::<RestToolCost>().0 = plan::cost(all_rules);
             self.charge(source, all_rules, message).await?;
             admission.count(all_rules, message).await?;
+            if let Some(call) = held {
+                Box::pin(admission.use_approvals(&call)).await?;
+                forbid_retries(&mut request);
+            }
 
             let (status, result) = Box::pin(tool.call(self.x, request, source)).await?;
             state.call.has_route_failed = status >= 500;
@@ -248,11 +257,12 @@ impl Visit<'_> {
             return Ok(ListenerAnswer::Result(result));
         }
 
-        let mut handles = Handles::new(self.x);
-        let mut edits = handles.open_all(&self.policy.keys, &message.outline);
         handles.require_source(source.key)?;
         self.charge(source, all_rules, message).await?;
         admission.count(all_rules, message).await?;
+        if let Some(call) = held {
+            handles.approved = Some(Box::pin(admission.use_approvals(&call)).await?);
+        }
 
         edits.push((subject.place, quoted(own_name)));
         let request = Forwarded {
@@ -543,6 +553,9 @@ impl Visit<'_> {
         }
         if let (None, Some(replica)) = (link.replica, forwarded.handles.replica()) {
             send_to(&mut request, replica);
+        }
+        if forwarded.handles.approved.is_some() {
+            forbid_retries(&mut request);
         }
         if forwarded.subject.0.is_some() {
             request

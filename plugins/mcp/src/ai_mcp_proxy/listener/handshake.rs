@@ -107,7 +107,7 @@ impl<'a> Visit<'a> {
                     true
                 }
                 // This caller can't use the server in any era.
-                Err(ServerFault::Rejected) => false,
+                Err(fault) if fault.is_about_caller() => false,
                 Err(_) => !is_known_as_modern(source),
             };
             if may_need_sessions {
@@ -117,7 +117,7 @@ impl<'a> Visit<'a> {
 
         // A server that has rejected this caller may well need sessions for others.
         let mut results = greetings.iter().map(|(_, greeting)| greeting);
-        if !results.any(|greeting| matches!(greeting, Err(ServerFault::Rejected))) {
+        if !results.any(|greeting| matches!(greeting, Err(fault) if fault.is_about_caller())) {
             self.cache.offered_modern.lock().put(self.policy.id, now());
         }
 

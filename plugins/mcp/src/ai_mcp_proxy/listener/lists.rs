@@ -245,8 +245,11 @@ impl Visit<'_> {
             None => cached.list.as_ref().map_or(Duration::ZERO, |list| list.ttl),
         };
         let is_pinned = [self.policy.pinning, source.policy.pinning].contains(&Pinning::Enforce);
+        let is_stand_in = matches!(&cached.list, Ok(list) if list.connection_error.is_some());
         let longest = match freshness {
             Freshness::New => Duration::ZERO,
+            // The user may have connected on another node, and finding out costs no request.
+            _ if is_stand_in => Duration::ZERO,
             Freshness::ForNames if !is_pinned => ttl.max(KEPT),
             _ if cached.failing_since.is_some() => ttl.min(RETRY),
             _ => ttl,
@@ -271,7 +274,7 @@ impl Visit<'_> {
                 Ok(self.cache.share_list(source.revision, list))
             }
             // A client keeps the tools that it knows, and gets the link when it calls one.
-            Err(failure) if failure.needs_connection() => {
+            Err(failure) if matches!(failure.kind, ServerFault::Unconnected(_)) => {
                 let last = self.last_list(source, kind);
                 let last = last.filter(|list| list.connection_error.is_none());
                 let stand_in = || ServerList::unconnected(source, kind, failure.report(source));

@@ -35,7 +35,7 @@ mod server_list;
 pub mod session;
 pub mod sources;
 pub mod table;
-mod unconnected;
+pub mod unconnected;
 mod unlisted;
 
 use std::sync::Arc;
@@ -104,7 +104,10 @@ impl McpListener {
 
         // Rare requests are boxed to keep the future small.
         let answer = match (message, subject) {
-            (Some(message), Some(subject)) => visit.call(message, subject, &caller, state).await?,
+            (Some(message), Some(subject)) => {
+                let answer = visit.call(message, subject, &caller, state).await;
+                answer.or_else(|error| visit.elicit(message, error))?
+            }
             (Some(message), None) => {
                 Box::pin(visit.other(message, &caller, &self.table, state)).await?
             }

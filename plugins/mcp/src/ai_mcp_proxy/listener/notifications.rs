@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::future::pending;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,13 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select};
 use futures_util::stream::{LocalBoxStream, SelectAll, select_all, unfold};
 use schema::{Value, json};
 use tokio::time::timeout;
 use troop_http::sse::write_event;
 use troop_http::{Body, BodyError, BodySource, Method};
+use troop_kit::mcp_user::CONNECTIONS;
+use troop_plugin::Services;
 use troop_plugin::inner::InnerResponse;
+use uuid::Uuid;
 
 use super::client::{EventReader, ServerFault, ServerResult, Visit, for_all_servers, in_time};
 use super::cursor::StreamCursor;
@@ -198,6 +202,7 @@ impl Visit<'_> {
                 is_new_to_client: self.session.exists() && self.own_link(source).is_none(),
                 generation: 0,
                 awaits_session: false,
+                missing_connection: None,
                 has_ended: false,
             });
             let events = unfold(feed, |mut feed| async move {
@@ -251,6 +256,8 @@ struct ServerFeed {
     generation: u32,
     /// Whether another attempt is useless until the client has a new session with the server.
     awaits_session: bool,
+    /// The ID of the connection that the user has yet to make with this server.
+    missing_connection: Option<Uuid>,
     /// Whether the server has no stream for this client.
     has_ended: bool,
 }
@@ -303,8 +310,10 @@ impl ServerFeed {
             new_session.await;
             self.pause = Some(MIN_PAUSE);
         } else if let Some(pause) = pause {
-            let has_new_session = timeout(pause, new_session).await.is_ok();
-            self.pause = Some(if has_new_session {
+            let connected = connected(&self.source.policy.services, self.missing_connection);
+            let (new_session, connected) = (pin!(new_session), pin!(connected));
+            let has_changed = timeout(pause, select(new_session, connected)).await.is_ok();
+            self.pause = Some(if has_changed {
                 MIN_PAUSE
             } else {
                 MAX_PAUSE.min(2 * pause)
@@ -313,7 +322,7 @@ impl ServerFeed {
             self.pause = Some(MIN_PAUSE);
         }
         self.generation = self.subscriber.detached.generation(&self.source);
-        self.awaits_session = false;
+        (self.awaits_session, self.missing_connection) = (false, None);
 
         let may_have_missed_changes = match self.subscriber.open(&self.source).await {
             Ok(open) => {
@@ -321,6 +330,12 @@ impl ServerFeed {
                 pause.is_some()
             }
             Err(failure) => {
+                // The client has got other lists than the server will send after the login.
+                if let ServerFault::Unconnected(id) = failure.kind {
+                    let is_missing = !is_connected(&self.source.policy.services, id);
+                    self.missing_connection = is_missing.then_some(id);
+                    self.is_new_to_client = true;
+                }
                 self.has_ended =
                     matches!(failure.kind, ServerFault::Answer | ServerFault::Status(405));
                 self.awaits_session = matches!(
@@ -477,6 +492,24 @@ impl Subscriber {
         let request = visit.request(source, link, Method::Get)?;
         visit.send(source, link, request).await
     }
+}
+
+/// Waits until the user has made the connection with this ID, on any node.
+async fn connected(services: &Services, connection: Option<Uuid>) {
+    let Some(id) = connection else {
+        return pending().await;
+    };
+    let mut changes = ConfigChanges::subscribe(services);
+    while !is_connected(services, id) {
+        if changes.changed().await.is_err() {
+            return pending().await;
+        }
+    }
+}
+
+fn is_connected(services: &Services, connection: Uuid) -> bool {
+    let current = services.configuration.load();
+    current.is_some_and(|current| current.get_any(CONNECTIONS, connection).is_some())
 }
 
 /// Makes a server ask for the client's roots again, now that its stream is open.

@@ -1,39 +1,53 @@
 //! Stands in for a server at which the user has yet to connect their account.
 //!
 //! Such a server has one tool, whose result has the link. A link in a result works with all
-//! clients, unlike the protocol's own ways to send one.
+//! clients. Only those that declare URL elicitation are asked to open it themselves.
 
 use schema::json;
+use troop_kit::mcp_user::ConnectionRequired;
+use troop_plugin::Exchange;
+use uuid::Uuid;
 
 use super::answer::ListenerAnswer;
-use super::client::{ServerFailure, ServerFault, Visit};
+use super::client::{ServerFailure, ServerFault, ServerResult, Visit};
 use super::server_list::ServerList;
 use super::sources::Source;
-use crate::kit::error::{RpcError, RpcResult, tool_result};
+use crate::kit::NEWEST_LEGACY;
+use crate::kit::error::{ErrorForm, RpcError, RpcResult, URL_ELICITATION_REQUIRED, tool_result};
+use crate::kit::json::field;
 use crate::kit::list::{ListEntry, ListKind};
+use crate::kit::message::ClientMessage;
+use crate::kit::outline::Place;
 
 const TOOL: &str = "connect";
-/// The code of the error, whose status is 401.
+/// The code of the error, whose status is 401. No error of a server has both.
 const CONNECTION_REQUIRED: i64 = 428;
+/// The gateway's key in `inputRequests`. Servers ignore responses that they haven't asked for.
+const INPUT_KEY: &str = "troop-connect";
 
-impl ServerFailure {
-    pub fn connection_required(link: &str) -> Self {
-        let message = format!(
-            "This request was not run, because the user must connect their account at this server \
-             first. Ask them to open {link} and then repeat the request."
-        );
-        Self {
-            kind: ServerFault::Rejected,
-            error: RpcError {
-                code: CONNECTION_REQUIRED,
-                ..RpcError::for_model(401, message)
-            },
-        }
-    }
+/// Fails if `user-login` has turned an inner request down because its user has no account there.
+pub fn require_connection(inner: &Exchange) -> ServerResult<()> {
+    let Some(ConnectionRequired { link, connection }) = inner.find_shared() else {
+        return Ok(());
+    };
+    let message = format!(
+        "This request was not run, because the user must connect their account at this server \
+         first. Ask them to open {link} and then repeat the request."
+    );
+    Err(ServerFailure {
+        kind: ServerFault::Unconnected(*connection),
+        error: RpcError {
+            code: CONNECTION_REQUIRED,
+            data: Some(Box::new(json!({"url": link}))),
+            ..RpcError::for_model(401, message)
+        },
+    })
+}
 
-    pub fn needs_connection(&self) -> bool {
-        self.kind == ServerFault::Rejected && self.error.code == CONNECTION_REQUIRED
-    }
+/// The link in an error of [`require_connection`].
+fn link_in(error: &RpcError) -> Option<&str> {
+    let is_own = error.code == CONNECTION_REQUIRED && error.status == 401;
+    error.data.as_deref().filter(|_| is_own)?["url"].as_str()
 }
 
 impl ServerList {
@@ -63,14 +77,61 @@ impl ServerList {
 
 impl Visit<'_> {
     /// A call of the tool `connect`. The user may have connected since its list was made.
-    pub async fn call_connect(&self, source: &Source) -> RpcResult<ListenerAnswer> {
+    pub async fn call_connect(
+        &self,
+        source: &Source,
+        message: &ClientMessage<'_>,
+    ) -> RpcResult<ListenerAnswer> {
         let list = self.refresh(source, ListKind::Tools).await.list?;
         let text = match &list.connection_error {
+            Some(error) if self.can_open_links(message) => return Err(error.clone()),
             Some(error) => &error.message,
             None => {
                 "The account is connected. If its tools don't appear, restart this application."
             }
         };
         Ok(ListenerAnswer::Result(tool_result(text, false)))
+    }
+
+    /// Turns the error of a call into a URL elicitation, if it has a link that the client can open.
+    /// Other errors stay as they are.
+    pub fn elicit(&self, message: &ClientMessage, error: RpcError) -> RpcResult<ListenerAnswer> {
+        let Some(link) = link_in(&error).filter(|_| self.can_open_links(message)) else {
+            return Err(error);
+        };
+        let prompt = "Connect your account, so that this application can use the server.";
+        let mut params = json!({"mode": "url", "url": link, "message": prompt});
+
+        if self.session.is_modern() {
+            let request = json!({"method": "elicitation/create", "params": params});
+            let result =
+                json!({"resultType": "input_required", "inputRequests": {INPUT_KEY: request}});
+            return Ok(ListenerAnswer::Result(result));
+        }
+
+        params["elicitationId"] = json!(Uuid::new_v4());
+        Err(RpcError {
+            code: URL_ELICITATION_REQUIRED,
+            data: Some(Box::new(json!({"elicitations": [params]}))),
+            form: ErrorForm::Message,
+            ..error
+        })
+    }
+
+    /// A client that has already been asked gets the text, or it would be asked over and over. Its
+    /// `accept` only says that the user has opened the link.
+    fn can_open_links(&self, message: &ClientMessage) -> bool {
+        let outline = &message.outline;
+        let capabilities = if self.session.is_modern() {
+            outline.raw(Place::Capabilities).unwrap_or_default()
+        } else {
+            self.session.declared_capabilities()
+        };
+        let responses = outline.raw(Place::InputResponses).unwrap_or_default();
+
+        message.method == "tools/call"
+            && self.session.version >= NEWEST_LEGACY
+            && field(&field(capabilities, "elicitation"), "url").starts_with('{')
+            && field(responses, INPUT_KEY).is_empty()
     }
 }

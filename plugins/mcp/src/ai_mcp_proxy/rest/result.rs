@@ -15,6 +15,7 @@ use uuid::Uuid;
 use super::RestTool;
 use crate::ai_mcp_proxy::listener::client::{ServerFailure, ServerFault, ServerResult, in_time};
 use crate::ai_mcp_proxy::listener::sources::Source;
+use crate::ai_mcp_proxy::listener::unconnected::require_connection;
 use crate::kit::MAX_BUFFERED;
 use crate::kit::error::{RpcError, RpcResult, tool_result};
 use crate::kit::json::{self, TreeError};
@@ -144,6 +145,7 @@ async fn fetch(
         error: error.into(),
     })?;
     let x = response.exchange();
+    require_connection(x)?;
     if form::is_encoded(&x.response.headers) {
         return Err(RpcError::new(502, "The response is compressed").into());
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 use troop_http::Method;
 use troop_kit::mcp_user::{APPROVALS_PAGE, ApproverVisit, CONNECTIONS_PAGE, McpUser};
-use troop_plugin::{Exchange, Reply};
+use troop_plugin::{Exchange, Reply, inner};
 
 use super::consent::require_same_origin;
 use super::messages::{LoginError, LoginParameters, redirect, with_cookies};
@@ -61,6 +61,12 @@ impl AuthorizationProxy {
         page: UserPage,
         plugin: &AiMcpOAuth2,
     ) -> Result<Option<Reply>, LoginError> {
+        // Without that plugin, the browser's request would continue to the service.
+        if matches!(page, UserPage::Approvals) && !has_mcp_proxy(x) {
+            let description = "this server has no approvals";
+            return Err(LoginError::invalid_request(description).with_status(404));
+        }
+
         let Some(form_token) = self.authenticate_browser(x, plugin).await? else {
             return self.sign_in(x, page).await.map(Some);
         };
@@ -201,6 +207,13 @@ impl AuthorizationProxy {
     fn sign_in_cookie(&self, state: &str) -> CookieSettings {
         self.cookie(&format!("troop-sign-in-{}", &digest(state)[..8]))
     }
+}
+
+fn has_mcp_proxy(x: &Exchange) -> bool {
+    let routes = inner::sender(x).map(|sender| sender.routes_with(x, "ai-mcp-proxy"));
+    let own = x.route.as_ref().map(|route| route.id);
+    let mut routes = routes.unwrap_or_default().into_iter();
+    routes.any(|(handle, _)| Some(handle.route.id) == own)
 }
 
 fn page_error(failure: OidcFailure) -> LoginError {

@@ -14,9 +14,12 @@ use uuid::Uuid;
 use super::AuthorizationProxy;
 use super::messages::{LoginError, LoginParameters, redirect, with_cookies};
 use super::sealed::{PAGE_TIME, SealedValue, digest, random_text};
+use crate::kit::provider::messages::ProviderError;
 use crate::kit::session::CookieSettings;
+use crate::kit::user_login::provider::{ProviderLogin, endpoint};
+use crate::kit::user_login::registration::{CLIENT_DOCUMENT, client_document};
 use crate::kit::user_login::row::UserTokens;
-use crate::kit::user_login::{Account, Connector, UserLogin};
+use crate::kit::user_login::{Account, ConnectionError, Connector, UserLogin};
 
 /// A browser at a server's provider, as a cookie. Its owner is the `state` of that login.
 #[derive(Deserialize, Serialize)]
@@ -25,6 +28,7 @@ struct SealedConnecting {
     plugin: Uuid,
     /// The server's URL, which may change during the login.
     server: String,
+    login: ProviderLogin,
     verifier: String,
 }
 
@@ -39,6 +43,13 @@ struct ConnectableServer {
     service: Arc<Service>,
     /// The name of its route, or else the ID.
     name: String,
+}
+
+impl ConnectableServer {
+    /// Whether a path below the page is this server's.
+    fn has_callback(&self, path: &str) -> bool {
+        path.rsplit('/').next() == Some(&self.name)
+    }
 }
 
 impl AuthorizationProxy {
@@ -87,7 +98,7 @@ impl AuthorizationProxy {
             server.ok_or_else(|| LoginError::invalid_request("there is no such server"))?;
         let account = server.connector.account(&user.id, &server.service);
         if form.required("action")? == "connect" {
-            return self.start_connecting(x, user, server, account).await;
+            return self.start_connecting(x, user, server, &account).await;
         }
 
         server
@@ -122,9 +133,13 @@ impl AuthorizationProxy {
         let url = escape(&self.url(CONNECTIONS_PAGE));
         for server in servers {
             let account = server.connector.account(&user.id, &server.service);
-            let (state, action, label) = match server.connector.tokens(&account) {
-                Some(_) => ("Connected", "disconnect", "Disconnect"),
-                None => ("Not connected", "connect", "Connect"),
+            // A server can reject tokens that its provider still refreshes.
+            let (state, buttons) = match server.connector.tokens(&account) {
+                Some(_) => (
+                    "Connected",
+                    button("disconnect", "Disconnect") + &button("connect", "Connect again"),
+                ),
+                None => ("Not connected", button("connect", "Connect")),
             };
             let name = escape(&server.name);
             let _ = write!(
@@ -134,7 +149,7 @@ impl AuthorizationProxy {
 <form method="post" action="{url}">{state}<br>
 <input type="hidden" name="token" value="{form_token}">
 <input type="hidden" name="server" value="{name}">
-<button name="action" value="{action}">{label}</button>
+{buttons}
 </form>"#
             );
         }
@@ -146,35 +161,42 @@ impl AuthorizationProxy {
         x: &Exchange,
         user: &McpUser,
         server: &ConnectableServer,
-        account: Account,
+        account: &Account,
     ) -> Result<Reply, LoginError> {
         let provider = &server.connector.provider;
         let (state, verifier) = (random_text(), random_text());
         let (callback, challenge) = (self.callback_of(server), digest(&verifier));
+        let prepared = server.connector.prepare_login(&account.server, &callback);
+        let (login, scope) = prepared.await.map_err(not_connected)?;
+
         let mut parameters = vec![
             ("response_type", "code"),
-            ("client_id", provider.client_id()),
+            ("client_id", provider.client_id(&login)),
             ("redirect_uri", callback.as_str()),
             ("state", state.as_str()),
             ("code_challenge", challenge.as_str()),
             ("code_challenge_method", "S256"),
-            ("resource", account.server.as_str()),
+            ("resource", login.resource.as_str()),
         ];
-        if !provider.scope.is_empty() {
-            parameters.push(("scope", provider.scope.as_str()));
+        if !scope.is_empty() {
+            parameters.push(("scope", scope.as_str()));
         }
-        let reply = redirect(&provider.login_page().await?, &parameters);
+        let metadata = provider.metadata(&login).await?;
+        let reply = redirect(endpoint(&metadata, "authorization_endpoint")?, &parameters);
 
         // Only this browser gets the cookie, so nobody can send a victim the link to the provider.
         let connecting = SealedConnecting {
             user: user.id.to_string(),
             plugin: server.connector.id,
-            server: account.server,
+            server: account.server.clone(),
+            login,
             verifier,
         };
         let sealed = self.keys.seal(x, &state, &connecting);
         let cookies = self.connecting_cookie(&state).split(&sealed);
-        Ok(with_cookies(reply, cookies.unwrap_or_default()))
+        let too_large =
+            || LoginError::of_provider("the provider's client is too large for cookies");
+        Ok(with_cookies(reply, cookies.ok_or_else(too_large)?))
     }
 
     /// Receives the user from a server's provider, and stores their tokens.
@@ -195,13 +217,14 @@ impl AuthorizationProxy {
         let server = servers.find(|server| server.connector.id == connecting.plugin);
         let server = server.ok_or_else(ended)?;
         let (connector, provider) = (&server.connector, &server.connector.provider);
-        let account = connector.account(&connecting.user.into(), &server.service);
+        let account = connector.account(&connecting.user, &server.service);
+        let login = connecting.login;
 
         // One provider must not get the code of another (RFC 9700, section 4.4).
-        if x.path.rsplit('/').next() != Some(&server.name)
+        if !server.has_callback(&x.path)
             || account.server != connecting.server
             || !provider
-                .has_responded(parameters.optional("iss")?.as_deref())
+                .has_responded(&login, parameters.optional("iss")?.as_deref())
                 .await?
         {
             let description = "the response is not from this server's identity provider";
@@ -215,11 +238,15 @@ impl AuthorizationProxy {
             ("code_verifier", connecting.verifier.as_str()),
             ("redirect_uri", callback.as_str()),
         ];
-        let issued = self
-            .limit_failures(x, provider.redeem(&grant, &account.server))
-            .await?;
-        let tokens = UserTokens::new(issued, None);
-        let tokens = tokens.map_err(|error| LoginError::of_provider(error.to_string()))?;
+        let redeeming = async {
+            let issued = provider.redeem(&login, &grant).await;
+            if matches!(issued, Err(ProviderError::ClientRejected(_))) {
+                connector.forget_client(&login).await;
+            }
+            issued
+        };
+        let issued = self.limit_failures(x, redeeming).await?;
+        let tokens = UserTokens::new(issued, login, None).map_err(not_connected)?;
         connector
             .connect(&account, &tokens)
             .await
@@ -229,6 +256,16 @@ impl AuthorizationProxy {
         Ok(with_cookies(reply, cookie.clear_parts(x)))
     }
 
+    /// The metadata document of the client for one server. Its provider fetches it.
+    pub(super) fn client_document(&self, x: &Exchange) -> Result<Reply, LoginError> {
+        let callback = x.path.strip_suffix(CLIENT_DOCUMENT).unwrap_or_default();
+        let mut servers = self.connectable_servers(x).into_iter();
+        let server = servers.find(|server| server.has_callback(callback));
+        let missing = || LoginError::invalid_request("there is no such server").with_status(404);
+        let callback = self.callback_of(&server.ok_or_else(missing)?);
+        Ok(Reply::json(200, &client_document(&callback)))
+    }
+
     fn callback_of(&self, server: &ConnectableServer) -> String {
         let name = troop_http::query::encode(&server.name);
         self.url(&format!("{CONNECTIONS_PAGE}/{name}"))
@@ -236,6 +273,21 @@ impl AuthorizationProxy {
 
     fn connecting_cookie(&self, state: &str) -> CookieSettings {
         self.cookie(&format!("troop-connect-{}", &digest(state)[..8]))
+    }
+}
+
+fn button(action: &str, label: &str) -> String {
+    format!(r#"<button name="action" value="{action}">{label}</button>"#)
+}
+
+fn not_connected(error: ConnectionError) -> LoginError {
+    match error {
+        // Some vendors only accept clients that they know, and say so.
+        ConnectionError::Registration(_) => {
+            LoginError::new("access_denied", error.to_string()).with_status(502)
+        }
+        ConnectionError::Provider(reason) => LoginError::of_provider(reason),
+        error => unstored(error),
     }
 }
 

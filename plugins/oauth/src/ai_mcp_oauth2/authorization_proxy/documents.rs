@@ -1,26 +1,25 @@
 //! Fetches the metadata of clients whose ID is a URL (OAuth Client ID Metadata Documents).
 //!
-//! Anybody can make the gateway request any such URL. So the host is resolved once, the address is
-//! checked, and the connection goes to exactly that address: no proxy, and no redirects.
+//! Anybody can make the gateway request any such URL, so only public addresses are asked.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::Uri;
-use ipnet::IpNet;
 use schema::Value;
 use tokio::sync::Semaphore;
 use troop_plugin::{Exchange, Services};
 use troop_runtime::services::counters::{Period, Salt};
-use troop_runtime::services::http::{USER_AGENT, client_for_address};
-use troop_runtime::services::own_ports;
+use troop_runtime::services::http::HttpRequest;
 use troop_runtime::shared_results::{SharedResults, result_key};
 
 use super::messages::LoginError;
 use super::options::DocumentOptions;
-use super::{addresses, redirect_uris};
+use super::redirect_uris;
+use crate::kit::public_http::PublicHttp;
 
 /// Maximum size of a document, in bytes.
 const MAX_DOCUMENT: usize = 8 * 1024;
@@ -39,7 +38,7 @@ const MAX_PER_MINUTE: f64 = 60.0;
 pub struct ClientDocuments {
     /// `None` if all hosts are allowed.
     hosts: Option<Vec<String>>,
-    private_networks: Vec<IpNet>,
+    http: PublicHttp,
     known: SharedResults<Result<Arc<Value>, LoginError>>,
     running: Semaphore,
     services: Arc<Services>,
@@ -48,12 +47,10 @@ pub struct ClientDocuments {
 impl ClientDocuments {
     pub fn new(options: &DocumentOptions, services: &Arc<Services>) -> Self {
         let hosts = options.allowed_hosts.as_ref();
-        let networks = options.allowed_private_networks.iter().flatten();
+        let networks = options.allowed_private_networks.as_deref();
         Self {
             hosts: hosts.map(|hosts| hosts.iter().map(|host| host.0.clone()).collect()),
-            private_networks: networks
-                .filter_map(|text| addresses::network(text))
-                .collect(),
+            http: PublicHttp::new(networks, services),
             known: SharedResults::new(MAX_REMEMBERED),
             running: Semaphore::new(MAX_RUNNING),
             services: Arc::clone(services),
@@ -109,8 +106,7 @@ impl ClientDocuments {
         let _permit = self.running.try_acquire().map_err(|_| busy(503))?;
 
         // Only operators see the cause, which would tell a stranger about the gateway's network.
-        let fetched = tokio::time::timeout(TIMEOUT, self.fetch(url)).await;
-        let fetched = fetched.unwrap_or_else(|_| Err(format!("timed out after {TIMEOUT:?}")));
+        let fetched = self.fetch(url).await;
         let (document, lifetime) = fetched.map_err(|cause| {
             invalid_client("the gateway cannot fetch the client's metadata document")
                 .because(format!("cannot fetch {client_id}: {cause}"))
@@ -143,48 +139,26 @@ impl ClientDocuments {
 
     /// The JSON object at a URL, and how long it can be used.
     async fn fetch(&self, url: &Uri) -> Result<(Value, Duration), String> {
-        let address = self.permitted_address(url).await?;
-        let network = self.services.network.options();
-        let tls = Arc::clone(&network.map_err(|error| error.to_string())?.verified);
-
-        let client = client_for_address(address, tls, TIMEOUT);
-        let request = client
-            .get(url.to_string())
-            .force_close()
-            .insert_header(("Accept", "application/json"))
-            .insert_header(("User-Agent", USER_AGENT));
-        let mut response = request.send().await.map_err(|error| error.to_string())?;
-        if response.status().as_u16() != 200 {
-            return Err(format!("status {}", response.status().as_u16()));
+        let request = HttpRequest {
+            method: "GET".to_owned(),
+            url: url.to_string(),
+            headers: vec![("Accept".to_owned(), "application/json".to_owned())],
+            body: Bytes::new(),
+            timeout: TIMEOUT,
+            keep_alive: false,
+            verify: true,
+            max_response: MAX_DOCUMENT,
+        };
+        let response = self.http.send(request).await?;
+        if response.status != 200 {
+            return Err(format!("status {}", response.status));
         }
 
-        let cache_control = response.headers().get_all("cache-control");
-        let lifetime = lifetime(cache_control.filter_map(|value| value.to_str().ok()));
-        let body = response.body().limit(MAX_DOCUMENT).await;
-        let body = body.map_err(|error| format!("{error} (the limit is {MAX_DOCUMENT} bytes)"))?;
-        let document = troop_json::uncounted_object(&body).ok_or("it is not a JSON object")?;
+        let cache_control = response.headers.get_all("cache-control");
+        let lifetime = lifetime(cache_control.filter_map(|value| str::from_utf8(value).ok()));
+        let document = troop_json::uncounted_object(&response.body);
+        let document = document.ok_or("it is not a JSON object")?;
         Ok((Value::Object(document), lifetime))
-    }
-
-    async fn permitted_address(&self, url: &Uri) -> Result<SocketAddr, String> {
-        let (host, port) = (
-            url.host().unwrap_or_default(),
-            url.port_u16().unwrap_or(443),
-        );
-        let resolved = self.services.network.resolve(host, port).await;
-        let ip = resolved.map_err(|error| error.to_string())?.ip();
-
-        // The port is always that of the URL, even if the name server has sent an SRV record.
-        let address = SocketAddr::new(ip, port);
-        if !addresses::is_permitted(ip, &self.private_networks) {
-            return Err(format!(
-                "{ip} is not public, and not in allowed_private_networks"
-            ));
-        }
-        if own_ports::is_own(address) {
-            return Err(format!("{address} leads to one of the gateway's own ports"));
-        }
-        Ok(address)
     }
 }
 

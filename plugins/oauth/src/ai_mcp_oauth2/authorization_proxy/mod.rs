@@ -11,7 +11,6 @@
 //! What a later step must know travels with the client or the browser. Only the use of refresh
 //! tokens is stored.
 
-mod addresses;
 mod browser;
 mod callback;
 mod connections;
@@ -46,6 +45,7 @@ use super::{AiMcpOAuth2, VerifiedClaims, has_audience, issuers};
 use crate::kit::provider::discovery::{Provider, ProviderSource};
 use crate::kit::provider::resource::{is_same_url, split_origin};
 use crate::kit::provider::{OidcFailure, issued};
+use crate::kit::user_login::registration::CLIENT_DOCUMENT;
 use browser::UserPage;
 use documents::ClientDocuments;
 use messages::{LoginError, LoginParameters};
@@ -102,12 +102,14 @@ pub enum LoginEndpoint {
     Page(UserPage),
     /// Where a server's provider returns a user who connects their account.
     Connected,
+    /// The metadata of the gateway's client at such a provider.
+    ClientDocument,
 }
 
 impl LoginEndpoint {
     fn methods(self) -> &'static str {
         match self {
-            Self::Metadata | Self::Keys => "GET, HEAD",
+            Self::Metadata | Self::Keys | Self::ClientDocument => "GET, HEAD",
             Self::Register | Self::Token => "POST",
             Self::Authorize | Self::Page(_) => "GET, POST",
             Self::Callback | Self::Connected => "GET",
@@ -220,10 +222,11 @@ impl AuthorizationProxy {
             CONNECTIONS_PAGE => Some(LoginEndpoint::Page(UserPage::Connections)),
             APPROVALS_PAGE => Some(LoginEndpoint::Page(UserPage::Approvals)),
             other => {
-                let below_page = other.strip_prefix(CONNECTIONS_PAGE)?;
-                below_page
-                    .starts_with('/')
-                    .then_some(LoginEndpoint::Connected)
+                let below_page = other.strip_prefix(CONNECTIONS_PAGE)?.strip_prefix('/')?;
+                Some(match below_page.ends_with(CLIENT_DOCUMENT) {
+                    true => LoginEndpoint::ClientDocument,
+                    false => LoginEndpoint::Connected,
+                })
             }
         }
     }
@@ -237,7 +240,7 @@ impl AuthorizationProxy {
         plugin: &AiMcpOAuth2,
     ) -> PhaseResult {
         use LoginEndpoint::{
-            Authorize, Callback, Connected, Keys, Metadata, Page, Register, Token,
+            Authorize, Callback, ClientDocument, Connected, Keys, Metadata, Page, Register, Token,
         };
 
         let result = match (endpoint, &x.request.method) {
@@ -259,6 +262,7 @@ impl AuthorizationProxy {
                 }
             }
             (Connected, Method::Get) => self.finish_connecting(x).await,
+            (ClientDocument, Method::Get | Method::Head) => self.client_document(x),
             (Token, Method::Post) => self.issue_tokens(x, plugin).await,
             _ => Ok(Reply::status(405).header("Allow", endpoint.methods())),
         };
@@ -269,7 +273,7 @@ impl AuthorizationProxy {
             error.log(&self.resource);
             match endpoint {
                 Authorize | Callback | Page(_) | Connected => error.into_page(),
-                Metadata | Keys | Register | Token => error.into_json(),
+                Metadata | Keys | Register | Token | ClientDocument => error.into_json(),
             }
         });
         Err(reply.header("Cache-Control", "no-store"))

@@ -14,6 +14,12 @@ use troop_plugin::exchange::Credential;
 use uuid::Uuid;
 
 use super::OidcFailure;
+use crate::kit::key_set::SignedToken;
+
+/// The claims in a JSON Web Token. `None` for other tokens.
+pub fn unverified_claims(token: &str) -> Option<Arc<Object>> {
+    SignedToken::parse(token)?.claims().map(Arc::new)
+}
 
 /// A field of consumers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

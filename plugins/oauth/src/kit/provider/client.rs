@@ -15,13 +15,12 @@ use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::sign::SingleCertAndKey;
 use schema::json;
-use troop_http::query;
 use troop_model::pem::{self, PemCertificate};
 use troop_runtime::services::http::{HttpClient, set_headers};
 use troop_runtime::services::network::{Network, NetworkOptions};
 
 use super::client_options::{ClientAuthentication, ClientJwk};
-use super::messages::{NamedValues, encode};
+use super::messages::{NamedValues, basic_authorization, encode};
 
 /// How long a signed assertion is valid, in seconds.
 const ASSERTION: u64 = 60;
@@ -143,10 +142,7 @@ impl RegisteredClient {
         let client_id = ("client_id", self.id.clone());
         match method {
             ClientAuthentication::ClientSecretBasic => {
-                // encoded first (RFC 6749, section 2.3.1)
-                let (id, secret) = (query::encode(&self.id), secret.ok_or(missing)?);
-                let login = format!("{id}:{}", query::encode(secret));
-                proof.authorization = Some(format!("Basic {}", BASE64_STANDARD.encode(login)));
+                proof.authorization = Some(basic_authorization(&self.id, secret.ok_or(missing)?));
             }
             ClientAuthentication::ClientSecretPost => {
                 let secret = secret.ok_or(missing)?.to_owned();

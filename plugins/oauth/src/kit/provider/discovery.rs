@@ -115,6 +115,17 @@ pub struct ProviderData {
 }
 
 impl ProviderData {
+    /// What the discovery document from this URL says, without any keys.
+    pub fn of_document(document: Object, url: &str) -> Result<Self, String> {
+        let issuer = document.get("issuer").and_then(Value::as_str);
+        let issuer = issuer.ok_or("the document has no issuer")?.to_owned();
+        Ok(Self {
+            document: usable(document, url),
+            issuer,
+            ..Self::default()
+        })
+    }
+
     /// Whether an authorization response with this `iss` is this provider's (RFC 9207, 2.4).
     pub fn has_responded(&self, issuer: Option<&str>) -> bool {
         let promise = "authorization_response_iss_parameter_supported";
@@ -321,9 +332,8 @@ impl Provider {
         };
         // Some providers have one document for many issuers, so the names can differ. The operator
         // trusts the server with this URL.
-        let issuer = document.get("issuer").and_then(Value::as_str);
-        let issuer = issuer.ok_or("the document has no issuer")?.to_owned();
-        Ok((usable(document, url), issuer))
+        let found = ProviderData::of_document(document, url)?;
+        Ok((found.document, found.issuer))
     }
 
     /// Key sets that can't be fetched are taken from `old`. `None` if the document can't be fetched

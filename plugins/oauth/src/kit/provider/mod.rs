@@ -4,8 +4,6 @@ pub mod claims;
 pub mod client;
 pub mod client_options;
 pub mod discovery;
-pub mod issued;
-pub mod messages;
 pub mod proxies;
 pub mod refresh;
 pub mod resource;
@@ -13,7 +11,10 @@ pub mod signatures;
 
 use std::time::Duration;
 
+pub use troop_kit::auth::provider::{issued, messages};
 use troop_plugin::{Exchange, Reply};
+
+use messages::ProviderError;
 
 /// How long a node relies on the provider's word that a token is valid. A revoked token works for
 /// at most this long.
@@ -37,6 +38,17 @@ pub enum OidcFailure {
 impl OidcFailure {
     pub fn unauthorized(reason: &str) -> Self {
         Self::Unauthorized(reason.to_owned())
+    }
+}
+
+impl From<ProviderError> for OidcFailure {
+    fn from(error: ProviderError) -> Self {
+        match error {
+            ProviderError::Rejected(reason) => Self::Unauthorized(reason),
+            ProviderError::ClientRejected(reason)
+            | ProviderError::Failed(reason)
+            | ProviderError::Unverified { reason, .. } => Self::Unexpected(reason),
+        }
     }
 }
 

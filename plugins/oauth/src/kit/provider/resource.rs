@@ -11,7 +11,7 @@ use troop_http::path::normalize;
 use troop_kit::auth::grant::bearer_challenge;
 use troop_plugin::{Exchange, PhaseResult, Reply};
 
-const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
+pub const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
 
 #[derive(Deserialize, Record)]
 pub struct ResourceOptions {

@@ -3,6 +3,7 @@
 //! Many providers end a login if a refresh token is used twice. So a node first claims the version
 //! of the row, and stores the result as a new version before it uses it. The others wait for that.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,19 +26,20 @@ type Renewed = Result<Arc<UserTokens>, ConnectionError>;
 
 impl Connector {
     /// Tokens that a request can use now.
-    pub async fn current_tokens(self: &Arc<Self>, account: &Account) -> Renewed {
+    pub async fn current_tokens(self: &Arc<Self>, account: &Rc<Account>) -> Renewed {
         let stored = self.tokens(account).ok_or(ConnectionError::Missing)?;
         let is_due = stored.renew_at <= unix_now().as_secs_f64();
-        let tokens = match is_due {
-            false => stored,
-            true => match Box::pin(self.renew(account, &stored)).await {
+        let tokens = if is_due {
+            match Box::pin(self.renew(account, &stored)).await {
                 Err(ConnectionError::Missing) => return Err(ConnectionError::Missing),
                 Err(error) if !stored.has_expired() => {
                     tracing::warn!(%error, plugin = %self.id, "cannot refresh a user's token yet");
                     stored
                 }
                 renewed => renewed?,
-            },
+            }
+        } else {
+            stored
         };
 
         if tokens.has_expired() {
@@ -48,9 +50,9 @@ impl Connector {
 
     /// The version that follows `old`. The refresh goes on if the client leaves, as the provider
     /// may have replaced the refresh token by then.
-    pub async fn renew(self: &Arc<Self>, account: &Account, old: &Arc<UserTokens>) -> Renewed {
+    pub async fn renew(self: &Arc<Self>, account: &Rc<Account>, old: &Arc<UserTokens>) -> Renewed {
         let key = result_key(&[&old.version.to_string()]);
-        let (connector, account, old) = (Arc::clone(self), account.clone(), Arc::clone(old));
+        let (connector, account, old) = (Arc::clone(self), Rc::clone(account), Arc::clone(old));
         let renewal = self.renewals.get_detached(key, async move {
             let renewed = connector.renew_once(&account, &old).await;
             (renewed, Duration::from_secs(1))
@@ -77,7 +79,7 @@ impl Connector {
             Err(error) => return Err(error.into()),
         }
 
-        let outcome = self.refresh(account, old).await;
+        let outcome = self.refresh(old).await;
 
         // The user may have disconnected, or connected another account, in the meantime.
         if let Some(renewed) = successor() {
@@ -96,11 +98,7 @@ impl Connector {
         }
     }
 
-    async fn refresh(
-        &self,
-        account: &Account,
-        old: &UserTokens,
-    ) -> Result<UserTokens, ConnectionError> {
+    async fn refresh(&self, old: &UserTokens) -> Result<UserTokens, ConnectionError> {
         let Some(refresh_token) = &old.refresh_token else {
             if old.has_expired() {
                 return Err(ConnectionError::Missing);
@@ -109,15 +107,21 @@ impl Connector {
         };
 
         let scope = RefreshScope::Configured(self.provider.scope.clone());
-        let send =
-            async |grant: &[(&str, &str)]| self.provider.redeem(grant, &account.server).await;
+        let send = async |grant: &[(&str, &str)]| self.provider.redeem(&old.login, grant).await;
         match refresh::redeem(refresh_token, scope, send).await {
-            Ok(issued) => UserTokens::new(issued, old.refresh_token.clone()),
+            Ok(issued) => UserTokens::new(issued, old.login.clone(), old.refresh_token.clone()),
             // Only this code says that the login has ended. An outage must not delete the row.
             Err(ProviderError::Rejected(code)) if code == "invalid_grant" => {
                 Err(ConnectionError::Missing)
             }
-            Err(error) => Err(ConnectionError::Provider(error.into_reason())),
+            Err(error @ ProviderError::ClientRejected(_)) => {
+                // A new login can register again, but a configured client needs an operator.
+                if self.forget_client(&old.login).await {
+                    return Err(ConnectionError::Missing);
+                }
+                Err(error.into())
+            }
+            Err(error) => Err(error.into()),
         }
     }
 }

@@ -10,6 +10,7 @@ use troop_plugin::unix_now;
 use troop_runtime::services::entities::{EntityChange, EntityError};
 use uuid::Uuid;
 
+use super::provider::ProviderLogin;
 use super::{Account, ConnectionError, Connector};
 use crate::kit::provider::issued::OidcTokens;
 use crate::kit::upstream_header::MAX_TOKEN;
@@ -40,7 +41,7 @@ pub struct UserConnection {
     pub user: String,
     /// URL of the server.
     pub server: String,
-    /// The tokens, encrypted with the plugin's `secrets`.
+    /// The tokens, encrypted with the plugin's `secrets`. The Admin API omits them.
     #[field(sensitive)]
     pub data: String,
 }
@@ -50,6 +51,7 @@ pub struct UserConnection {
 pub struct UserTokens {
     /// Changes with each write. It is part of the key that a node claims to refresh the tokens.
     pub version: Uuid,
+    pub login: ProviderLogin,
     pub access_token: String,
     pub refresh_token: Option<String>,
     /// When the access token expires, as Unix timestamp in seconds.
@@ -60,12 +62,17 @@ pub struct UserTokens {
 
 impl UserTokens {
     /// `former` is the refresh token that stays if the provider has sent no new one.
-    pub fn new(issued: OidcTokens, former: Option<String>) -> Result<Self, ConnectionError> {
+    pub fn new(
+        issued: OidcTokens,
+        login: ProviderLogin,
+        former: Option<String>,
+    ) -> Result<Self, ConnectionError> {
         let longest = Duration::from_secs(DAY);
         let remaining = issued.remembered_for(longest);
         let (now, seconds) = (unix_now().as_secs_f64(), remaining.as_secs_f64());
         let tokens = Self {
             version: Uuid::new_v4(),
+            login,
             access_token: issued.access_token,
             refresh_token: issued.refresh_token.or(former),
             expires_at: issued
@@ -121,18 +128,15 @@ impl Connector {
     /// The stored tokens, which may have expired.
     pub fn tokens(&self, account: &Account) -> Option<Arc<UserTokens>> {
         let row = self.row(account)?;
-        let input = [account.id.as_bytes(), row.data.as_bytes()].concat();
-        if let Some(tokens) = self.opened.get(&input) {
-            return Some(tokens);
+        let mut opened = account.opened.borrow_mut();
+        if let Some((known, tokens)) = &*opened
+            && (Arc::ptr_eq(known, &row) || known.data == row.data)
+        {
+            return Some(Arc::clone(tokens));
         }
 
-        let purpose = account.purpose();
-        let tokens = Arc::new(
-            self.keys
-                .iter()
-                .find_map(|key| key.open(&purpose, &row.data))?,
-        );
-        self.opened.put(&input, Arc::clone(&tokens));
+        let tokens: Arc<UserTokens> = Arc::new(self.open(&account.purpose(), &row.data)?);
+        *opened = Some((row, Arc::clone(&tokens)));
         Some(tokens)
     }
 
@@ -146,7 +150,7 @@ impl Connector {
         fields.extend([
             ("id".to_owned(), json!(account.id)),
             ("route".to_owned(), json!({"id": self.route})),
-            ("user".to_owned(), json!(&*account.user)),
+            ("user".to_owned(), json!(account.user)),
             ("server".to_owned(), json!(account.server)),
         ]);
         let entity = UserConnection::entity();
@@ -181,7 +185,7 @@ impl Connector {
         ])
     }
 
-    async fn change(&self, change: EntityChange) -> Result<(), EntityError> {
+    pub(super) async fn change(&self, change: EntityChange) -> Result<(), EntityError> {
         self.services.entities.change(vec![change], None).await
     }
 }

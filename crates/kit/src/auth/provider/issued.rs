@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use schema::{Object, Value};
+use schema::Value;
 use serde::{Deserialize, Serialize};
-use troop_kit::durations::seconds;
 use troop_plugin::unix_now;
 
-use crate::kit::key_set::SignedToken;
+use crate::durations::seconds;
 
 /// A response of the token endpoint (RFC 6749, section 5.1).
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -34,8 +33,7 @@ impl OidcTokens {
     /// How long to remember the tokens: for `longest`, but not after the access token expires.
     pub fn remembered_for(&self, longest: Duration) -> Duration {
         let now = unix_now().as_secs_f64();
-        let in_token = || claims(&self.access_token)?.get("exp")?.as_f64();
-        let end = self.expires_at.or_else(in_token);
+        let end = self.expires_at.or_else(|| expiry(&self.access_token));
         end.map_or(longest, |end| seconds(end - now).min(longest))
     }
 
@@ -95,9 +93,11 @@ pub fn encoded(stored: &str) -> String {
     }
 }
 
-/// The claims in a JSON Web Token. `None` for other tokens.
-pub fn claims(token: &str) -> Option<Arc<Object>> {
-    SignedToken::parse(token)?.claims().map(Arc::new)
+/// The claim `exp` of a JSON Web Token. `None` for other tokens.
+fn expiry(token: &str) -> Option<f64> {
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?);
+    let claims = troop_json::uncounted_object(&claims.ok()?)?;
+    claims.get("exp")?.as_f64()
 }
 
 #[cfg(test)]

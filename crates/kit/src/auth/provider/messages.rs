@@ -3,13 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use schema::{Object, Value};
 use troop_http::query;
-use troop_kit::json_value;
 use troop_runtime::services::http::HttpResponse;
 
-use super::OidcFailure;
 use super::issued::OidcTokens;
+use crate::json_value;
 
 /// Maximum size of a response, in bytes. It can have three tokens that list all groups of a user.
 pub const MAX_RESPONSE: usize = 1 << 20;
@@ -49,23 +49,18 @@ impl ProviderError {
     }
 }
 
-impl From<ProviderError> for OidcFailure {
-    fn from(error: ProviderError) -> Self {
-        match error {
-            ProviderError::Rejected(reason) => Self::Unauthorized(reason),
-            ProviderError::ClientRejected(reason)
-            | ProviderError::Failed(reason)
-            | ProviderError::Unverified { reason, .. } => Self::Unexpected(reason),
-        }
-    }
-}
-
 pub fn encode(fields: &NamedValues) -> String {
     let fields = fields.iter();
     let pairs: Vec<String> = fields
         .map(|(name, value)| format!("{}={}", query::encode(name), query::encode(value)))
         .collect();
     pairs.join("&")
+}
+
+/// The `Authorization` header of a client. Both parts are encoded first (RFC 6749, section 2.3.1).
+pub fn basic_authorization(id: &str, secret: &str) -> String {
+    let login = format!("{}:{}", query::encode(id), query::encode(secret));
+    format!("Basic {}", BASE64_STANDARD.encode(login))
 }
 
 /// A URL with further parameters.
