@@ -53,12 +53,14 @@ export type Entities = {
   consumer_groups: ConsumerGroup;
   consumers: Consumer;
   keys: Key;
+  mcp_approvals: McpApproval;
   plugins: Plugin;
   routes: Route;
   services: Service;
   snis: Sni;
   targets: Target;
   upstreams: Upstream;
+  user_connections: UserConnection;
   vaults: Vault;
 };
 
@@ -1402,6 +1404,23 @@ export type Key = {
   updated_at: number;
 };
 
+export type McpApproval = {
+  id: string;
+  created_at: number;
+  plugin: ForeignKey;
+  endpoint: string;
+  nonce: string;
+  caller: string;
+  caller_id: string;
+  credential: string;
+  tool: string;
+  arguments: string | null;
+  digest: string;
+  approvers: string[];
+  status: string;
+  decided_by: string | null;
+};
+
 export type Plugin = {
   id: string;
   created_at: number;
@@ -1559,6 +1578,15 @@ export type Upstream = {
   use_srv_name: boolean;
   details?: UpstreamDetails | null;
   health?: UpstreamHealth;
+};
+
+export type UserConnection = {
+  id: string;
+  created_at: number;
+  route: ForeignKey;
+  user: string;
+  server: string;
+  data: string;
 };
 
 export type Vault = {

@@ -100,7 +100,11 @@ async function identityProvider() {
 async function addListener(provider) {
   const secrets = ["1".repeat(32)];
   const client = { resource: `${node.proxy}/mcp`, client_id: "troop", client_secret: "secret" };
-  await node.add("/services/shop/routes", { name: "tracker", paths: ["/tracker"] });
+  await node.add("/services", {
+    name: "tracker",
+    url: `http://127.0.0.1:${server.address().port}`,
+  });
+  await node.add("/services/tracker/routes", { name: "tracker", paths: ["/tracker"] });
   await node.add("/routes", { name: "mcp", paths: ["/mcp"] });
 
   const login = {
