@@ -16,7 +16,7 @@ LOCAL = {"DecoratorMessage", "SupervisedNode"}
 # Parts of a plugin's configuration, which are only encoded for the Admin API or for clients.
 LOCAL |= {"AclAttribute", "LimitConfig", "LimitIdentifier", "Pinning", "ProxyMode", "ToolAnnotations"}
 # Entries of responses of the Admin API.
-LOCAL |= {"ExpiredKey", "ModelUsageCounts"}
+LOCAL |= {"ApprovalStatus", "ExpiredKey", "ModelUsageCounts"}
 # Tests, and crates that declare no formats.
 SKIPPED = re.compile(r"[/_]test(s|ing)?[/_.]|^crates/(http|schema)")
 ITEM = re.compile(
