@@ -131,8 +131,9 @@ def person(company: Company, lab: Lab) -> Callable[[str], Person]:
 
 
 def connect_account(person: Person, link: str = CONNECTIONS) -> None:
-    page = person.press(person.open(link).buttons[0])
-    assert page.buttons == ["Connect again", "Disconnect"], page
+    is_connected = "Disconnect" in person.open(link).buttons
+    page = person.press("Connect again" if is_connected else "Connect")
+    assert "Disconnect" in page.buttons, page
 
 
 def approve(company: Company, approver: Person, link: str, *shown: str) -> None:
