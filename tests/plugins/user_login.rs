@@ -36,6 +36,8 @@ fn only_the_users_own_server_gets_their_token() {
 
     anna.connect(proxy, "tracker");
     assert_eq!(whoami(&node, &anna), "Bearer anna.access1");
+    let with_old_list = anna.call(proxy, "tracker_connect", &json!({}));
+    assert!(with_old_list.contains("is connected"), "{with_old_list}");
     assert_eq!(anna.call(proxy, "shop_whoami", &json!({})), "done");
     assert!(whoami(&node, &bob).contains("must connect"));
 

@@ -40,8 +40,8 @@ impl ApprovalsPage<'_> {
                     (Some(row), Some(form)) => self.decide(&row, form).await,
                     (Some(row), None) => self.show(&row),
                     (None, _) => {
-                        let text =
-                            "<p>It has expired or has been used, or you can't approve it.</p>";
+                        let text = "<p>It has expired or has been used, or you can't approve it. \
+                            If the call is yours, send this link to an approver.</p>";
                         page(404, "There is no such request", text)
                     }
                 }

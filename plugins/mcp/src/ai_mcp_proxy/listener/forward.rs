@@ -150,6 +150,12 @@ impl Visit<'_> {
         let rules = self.policy.rules(primitive, original.unwrap_or(called));
         state.admission(self.x, caller).check_rights(&rules)?;
 
+        if message.method == "tools/call"
+            && let Some(source) = original.and_then(|name| self.server_to_connect(name))
+        {
+            return self.call_connect(source, message).await;
+        }
+
         let has_owner = failure.as_ref().is_some_and(|missing| missing.has_name);
         if message.method == "resources/read" && !has_owner {
             state

@@ -5,7 +5,7 @@
 
 use schema::json;
 use troop_kit::mcp_user::ConnectionRequired;
-use troop_plugin::Exchange;
+use troop_plugin::{Exchange, inner};
 use uuid::Uuid;
 
 use super::answer::ListenerAnswer;
@@ -15,7 +15,7 @@ use super::sources::Source;
 use crate::kit::NEWEST_LEGACY;
 use crate::kit::error::{ErrorForm, RpcError, RpcResult, URL_ELICITATION_REQUIRED, tool_result};
 use crate::kit::json::field;
-use crate::kit::list::{ListEntry, ListKind};
+use crate::kit::list::{ListEntry, ListKind, Primitive};
 use crate::kit::message::ClientMessage;
 use crate::kit::outline::Place;
 
@@ -76,6 +76,21 @@ impl ServerList {
 }
 
 impl Visit<'_> {
+    /// The server that has offered the tool `connect` under this name. Its list loses the tool when
+    /// the user connects, but clients may keep the earlier list.
+    pub fn server_to_connect(&self, name: &str) -> Option<&Source> {
+        let mut servers = self.servers();
+        let source =
+            servers.find(|source| source.own_name(Primitive::Tools, name) == Some(TOOL))?;
+
+        let routes = inner::sender(self.x)
+            .ok()?
+            .routes_with(self.x, "user-login");
+        let mut routes = routes.iter().map(|(handle, _)| handle.route.id);
+        let has_login = routes.any(|id| id == source.route.route.id);
+        has_login.then_some(&**source)
+    }
+
     /// A call of the tool `connect`. The user may have connected since its list was made.
     pub async fn call_connect(
         &self,

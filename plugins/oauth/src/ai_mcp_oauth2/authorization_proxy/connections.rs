@@ -121,10 +121,12 @@ impl AuthorizationProxy {
             .consumer
             .as_ref()
             .and_then(|own| own.username.as_deref());
+        let credential = x.authenticated.credential.as_ref();
+        let id = credential.map(|own| own.id.as_str());
         let mut content = format!(
             "<p>You are signed in as <strong><bdi>{}</bdi></strong>. Your applications can use the \
              servers that you connect. Some only notice a change after a restart.</p>",
-            escape(name.unwrap_or(&user.id))
+            escape(name.or(id).unwrap_or(&user.id))
         );
         if servers.is_empty() {
             content.push_str("<p>No server needs an account of yours.</p>");
