@@ -111,7 +111,7 @@ def test_a_client_from_before_the_login_needs_neither_elicitation_nor_a_new_list
     alice.connect()
     assert "restart" in client.text("tracker_connect")
     assert client.text("tracker_search") == "done"
-    assert [name for name in client.tools() if name.startswith("tracker")] == ["tracker_search", "tracker_delete_note"]
+    assert [name for name in client.tools() if name.startswith("tracker")] == ["tracker_delete_note", "tracker_search"]
 
 
 def test_a_client_that_can_open_links_is_asked_once_to_do_so(alice: User) -> None:
