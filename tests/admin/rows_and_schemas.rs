@@ -168,6 +168,8 @@ fn config(plugin: &str) -> Value {
         "upstream-jwt" => json!({"key_set": "gateway", "kid": "first"}),
         "upstream-oauth" => json!({"oauth": {"token_endpoint": "http://127.0.0.1:1/token",
             "client_id": "troop", "client_secret": "s"}}),
+        "user-login" => json!({"resource": "http://127.0.0.1:1/mcp", "client_id": "troop",
+            "issuer": "http://127.0.0.1:1", "secrets": ["s".repeat(32)]}),
         "opa" => json!({"opa_path": "/v1/data/a"}),
         "openid-connect" => json!({"issuer": "https://id.test"}),
         "opentelemetry" => json!({"traces_endpoint": "http://traces.test/"}),
@@ -314,9 +316,11 @@ fn lasting(mut row: Value) -> Value {
 #[test]
 fn each_entity_has_a_sample() {
     let samples: BTreeMap<_, _> = samples().into_iter().collect();
+    // The Admin API can't create these, so the tests of their plugins have them.
+    let made_by_plugins = ["mcp_approvals", "user_connections"];
     for entity in ENTITIES.iter().filter(|entity| entity.admin_api) {
         assert!(
-            samples.contains_key(entity.name),
+            samples.contains_key(entity.name) || made_by_plugins.contains(&entity.name),
             "add {} to samples()",
             entity.name
         );

@@ -16,7 +16,7 @@ LOCAL = {"DecoratorMessage", "SupervisedNode"}
 # Parts of a plugin's configuration, which are only encoded for the Admin API or for clients.
 LOCAL |= {"AclAttribute", "LimitConfig", "LimitIdentifier", "Pinning", "ProxyMode", "ToolAnnotations"}
 # Entries of responses of the Admin API.
-LOCAL |= {"ExpiredKey", "ModelUsageCounts"}
+LOCAL |= {"ApprovalStatus", "ExpiredKey", "ModelUsageCounts"}
 # Tests, and crates that declare no formats.
 SKIPPED = re.compile(r"[/_]test(s|ing)?[/_.]|^crates/(http|schema)")
 ITEM = re.compile(
@@ -121,11 +121,11 @@ def formats(versions: argparse.Namespace) -> dict[str, set[str]]:
         f"followers.{versions.followers}": [
             *("FollowerGreeting", "MemberGreeting", "CopyNote"),
             *("Difference", "PageHead", "ChangesRequest", "ChangesHead"),
-            *("WriteRequest", "WriteOutcome", "PassedRequest", "PassedResponse", "FollowerReport", "MemberNews"),
+            *("WriteRequest", "ClaimRequest", "WriteOutcome", "PassedRequest", "PassedResponse", "FollowerReport", "MemberNews"),
         ],
         # they have no place for a version, so they can only be extended
         "cookies-and-redis.1": [*cookies, "StoredHead"],
-        "mcp-login.1": logins,
+        "mcp-login.1": [*logins, "UserTokens"],
         "usage-backup.1": ["BackupPage", "BackupPosition"],
         "sign-in.1": ["ProviderSession"],
         "upgrade.1": ["UpgradeOffer", "SuccessorReply", "DataReleased", "LimitCounts", *states],

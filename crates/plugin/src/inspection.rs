@@ -59,6 +59,7 @@ pub enum RouteProblemKind {
     McpToolChanged,
     McpNameCollision,
     McpUnmatchedRule,
+    McpWebhookFailing,
     ProcessorSkipped,
 }
 

@@ -115,8 +115,9 @@
 //!
 //! A rule matches if the arguments match the JSON Schema (2020-12) in `arguments`, and if `callers`
 //! names the caller as an ACL would. It can omit either. The first matching rule decides with its
-//! `action`, which is `allow` or `deny`. If none matches, the call is denied. The model then gets a
-//! result with `isError` and the reason, and no limit counts the call. A tool can have 100 rules.
+//! `action`: `allow`, `deny` or [`approve`](#approvals). If none matches, the call is denied. The
+//! model then gets a result with `isError` and the reason, and no limit counts the call. A tool can
+//! have 100 rules.
 //!
 //! Say what is allowed where you can. A rule that denies numbers above 100 doesn't match the text
 //! `"500"`, which many servers convert. A condition on a property also holds if that is missing or
@@ -131,6 +132,41 @@
 //! Behind a listener, the rules of both plugins must allow a call, and both see the caller that the
 //! listener's route has identified. As with `deny` lists, a rule that denies some `callers` also
 //! denies those who aren't identified. For a REST tool, use the names of arguments that it lists.
+//!
+//! # Approvals
+//! A rule such as `{action: approve, approvers: [finance]}` holds a call back. The model gets a
+//! link, and `approvals.webhook` gets the request's `id`, `caller`, `tool` and `url`.
+//! If that fails, the alert `mcp_webhook_failing` opens. After an approval, the same caller can
+//! repeat the call with the same arguments, and it runs once on one node.
+//!
+//! A [how-to](../how-to/mcp-approvals.md) has a whole configuration.
+//!
+//! Approvers sign in at `<resource>/oauth/approvals`, if the route has `ai-mcp-oauth2` with
+//! `authorization_proxy`. They see the caller and all arguments. Nobody can approve there what they
+//! or their consumer have called, except callers themselves if `approvers` has `self`.
+//!
+//! The console and `/mcp-approvals` of the Admin API have the requests too. There, roles decide who
+//! may `PATCH` the `status` to `approved` or `denied`, and `approvers` doesn't apply. A team only
+//! gets the requests of its own rules, and a `viewer` sees no arguments. Add the `nonce` that you
+//! have seen, so that you never decide about a later request for the same call.
+//!
+//! The first decision counts, and a later one gets 409. `DELETE` withdraws a request. The node's
+//! log has each decision with the target `audit`, and `logging.log_audits` adds the approver and
+//! the arguments' digest to the call that uses it.
+//!
+//! An approval is used after all limits have admitted the call. It is gone even if the call then
+//! fails, and Troop doesn't retry such a call. If the server asks the client for input, its
+//! `requestState` continues exactly this call once, within another `approvals.ttl`. Approvers don't
+//! see that input. A server that asks without a `requestState` needs a second approval.
+//!
+//! The caller needs a credential, and the arguments can have 64 KiB as indented JSON. The rules of
+//! a plugin can have 20 requests of each caller and 10,000 in all. Decided ones count until they
+//! are used or expire. With `database = off`, on read-only followers, and without a majority of a
+//! cluster's members, the call doesn't run.
+//!
+//! The arguments are stored encrypted, and neither exports nor the history get them. The default
+//! key is derived from the plugin's ID, so a copy of the whole database has it too. To prevent
+//! that, put `approvals.secrets` into a vault, or [encrypt secrets](../how-to/encrypt.md).
 //!
 //! # Resources
 //! An entry of `resources` has a URI, or a template in which `{name}` stands for a segment and
@@ -372,6 +408,7 @@
 //!
 //! A response that has already begun ends with the error as an event, or else is aborted.
 
+mod approvals;
 mod arguments;
 mod call;
 mod config;
@@ -410,10 +447,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use schema::{Object, Violations};
+use schema::{EntitySchema, EntityType, Object, Violations};
 use serde::Deserialize;
 use troop_http::Method;
 use troop_kit::limits::plans::DeferredQuota;
+use troop_kit::mcp_approval::McpApproval;
+use troop_kit::mcp_user::ApproverVisit;
 use troop_model::PluginRow;
 use troop_plugin::endpoint::PluginEndpoints;
 use troop_plugin::enterprise::EnterpriseOptions;
@@ -431,6 +470,7 @@ use troop_plugin::{
 use crate::kit::VERSION_HEADER;
 use crate::kit::error::{RpcResult, shortened};
 use crate::kit::message::ClientMessage;
+use approvals::page::ApprovalsPage;
 use call::{CallState, MAX_PAYLOAD, OpenCall, SavedCall};
 use config::{Config, ProxyMode};
 use listener::McpListener;
@@ -462,6 +502,7 @@ impl Plugin for AiMcpProxy {
         .or(Phases::LOG);
     const SCOPES: Scopes = Scopes::NO_CONSUMER;
     const SERVES_REQUESTS: bool = true;
+    const ENTITIES: &'static [fn() -> &'static EntitySchema] = &[McpApproval::entity];
     const ACCESS_TERMS: Option<AccessTermsOf> = Some(terms::of);
     const CLIENT_TERMS: Option<ClientTermsOf> = Some(terms::for_client);
     const INSPECTION: Option<RouteInspection> = Some(inspection::INSPECTION);
@@ -491,6 +532,7 @@ impl Plugin for AiMcpProxy {
         .sealing_with_id()
         .with_quotas(limits::quotas)
         .with_rules(arguments::config::are_loosened)
+        .changing_entities(arguments::config::why_storage_is_needed)
         .serving_mcp();
     type Config = Config;
 
@@ -538,6 +580,17 @@ impl Plugin for AiMcpProxy {
     }
 
     async fn access(&self, x: &mut Exchange) -> PhaseResult {
+        if let Some(visit) = x.find_shared::<ApproverVisit>() {
+            let sources = self.sources.get(x);
+            let sources = sources.map_err(|error| Reply::error(error.status, error.message))?;
+            let page = ApprovalsPage {
+                x,
+                visit,
+                endpoint: &self.policy,
+                sources: &sources,
+            };
+            return Err(Box::pin(page.respond()).await);
+        }
         if !is_for_endpoint(self.policy.config.mode, x) {
             self.guard_source(x)?;
             if DeferredQuota::of(x).is_some() {
@@ -560,10 +613,9 @@ impl Plugin for AiMcpProxy {
     }
 
     fn header_filter(&self, x: &mut Exchange) {
-        let is_error = x
-            .error
-            .as_ref()
-            .is_some_and(|e| !response::is_login_error(e));
+        let is_error = x.error.as_ref().is_some_and(|e| {
+            !response::is_login_error(e) && x.find_shared::<ApproverVisit>().is_none()
+        });
         if x.find_shared::<SavedCall>().is_some()
             || is_error && is_for_endpoint(self.policy.config.mode, x)
         {

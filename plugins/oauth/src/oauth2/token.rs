@@ -1,6 +1,7 @@
 //! The token endpoint.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use rand::distr::{Alphanumeric, SampleString};
@@ -11,7 +12,7 @@ use subtle::ConstantTimeEq;
 use troop_kit::auth;
 use troop_kit::auth::header_credentials::user_and_password;
 use troop_plugin::{Exchange, Reply};
-use troop_runtime::services::entities::{EntityChange, EntityError};
+use troop_runtime::services::entities::{ClaimError, EntityChange, EntityError};
 use uuid::Uuid;
 
 use super::endpoint::{self, EndpointError, Parameters, RequestError};
@@ -19,9 +20,14 @@ use super::entities::{
     OAuth2AuthorizationCode, OAuth2Credential, OAuth2Token, create, delete, refers_to,
 };
 use super::{OAuth2, secret};
+use crate::kit::changed_row;
 
 /// Maximum lifetime of an entity, in seconds.
 const MAX_TTL: f64 = 100_000_000.0;
+
+/// A claim only has to last until the deletion of its code or token has reached the other members.
+/// If its winner fails, the token works again after this time.
+const CLAIM_TIME: Duration = Duration::from_secs(300);
 
 const CLIENT_CREDENTIALS: &str = "client_credentials";
 
@@ -156,6 +162,8 @@ impl OAuth2 {
             scope: code.scope.as_deref(),
             refreshable: true,
         };
+        self.claim::<OAuth2AuthorizationCode>(code.id, invalid_code())
+            .await?;
         let used = delete::<OAuth2AuthorizationCode>(code.id);
         self.issue(x, grant, Some(used), invalid_code()).await
     }
@@ -194,9 +202,38 @@ impl OAuth2 {
             scope: token.scope.as_deref(),
             refreshable: true,
         };
+        self.claim::<OAuth2Token>(token.id, invalid_refresh_token())
+            .await?;
         let used = delete::<OAuth2Token>(token.id);
         self.issue(x, grant, Some(used), invalid_refresh_token())
             .await
+    }
+
+    /// Wins the right to use a code or refresh token. Deleting it isn't enough, as both sides of a
+    /// partition could do that.
+    async fn claim<T>(&self, id: Uuid, used: RequestError) -> Result<(), EndpointError>
+    where
+        T: schema::EntityType + Send + Sync + 'static,
+    {
+        let key = format!("oauth2.{id}");
+        let Err(error) = self.services.entities.claim(key, CLAIM_TIME).await else {
+            return Ok(());
+        };
+
+        // The winner may have failed. A client must then keep its token, and try again later.
+        let deleted = || {
+            let current = self.services.configuration.load()?;
+            current.get::<T>(id).is_none().then_some(())
+        };
+        if error == ClaimError::Taken && changed_row::wait_for(deleted).await.is_some() {
+            return Err(used.into());
+        }
+        Err(self.unavailable(&error))
+    }
+
+    fn unavailable(&self, error: &dyn std::error::Error) -> EndpointError {
+        tracing::error!(%error, plugin = %self.id, "cannot store OAuth 2.0 token");
+        Reply::error(503, "Tokens can't be issued at the moment").into()
     }
 
     /// Replaces the access token and keeps the refresh token.
@@ -293,10 +330,7 @@ impl OAuth2 {
         match entities.change(changes, Some(x.client.ip)).await {
             Ok(()) => Ok(()),
             Err(EntityError::Missing) => Err(missing.into()),
-            Err(error) => {
-                tracing::error!(%error, plugin = %self.id, "cannot store OAuth 2.0 token");
-                Err(Reply::error(503, "Tokens can't be issued at the moment").into())
-            }
+            Err(error) => Err(self.unavailable(&error)),
         }
     }
 }

@@ -41,6 +41,11 @@ pub fn alerts(round: &AlertRound) -> Vec<Alert> {
                 "has MCP rules that match nothing",
                 "correct or remove them in the route's ai-mcp-proxy",
             ),
+            RouteProblemKind::McpWebhookFailing => (
+                AlertRule::McpWebhookFailing,
+                "has a webhook for approvals that is failing",
+                "approvers may not know of the calls that wait for them",
+            ),
             RouteProblemKind::ProcessorSkipped => (
                 AlertRule::ProcessorSkipped,
                 "has an external processor that is failing",

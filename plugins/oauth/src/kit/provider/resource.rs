@@ -11,7 +11,7 @@ use troop_http::path::normalize;
 use troop_kit::auth::grant::bearer_challenge;
 use troop_plugin::{Exchange, PhaseResult, Reply};
 
-const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
+pub const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
 
 #[derive(Deserialize, Record)]
 pub struct ResourceOptions {
@@ -48,6 +48,19 @@ pub struct ProtectedResource {
     paths: [String; 2],
     metadata: Bytes,
     scope: Option<String>,
+}
+
+/// Where MCP clients look for a server's metadata. That of OpenID Connect comes first, as it must
+/// name the keys, and that of RFC 8414 needn't.
+pub fn metadata_urls(issuer: &str) -> Vec<String> {
+    let (origin, path) = split_origin(issuer);
+    let mut urls = vec![
+        format!("{origin}{path}/.well-known/openid-configuration"),
+        format!("{origin}/.well-known/openid-configuration{path}"),
+        format!("{origin}/.well-known/oauth-authorization-server{path}"),
+    ];
+    urls.dedup();
+    urls
 }
 
 impl ProtectedResource {
