@@ -251,6 +251,97 @@ fn an_approved_call_is_never_retried() {
 }
 
 #[test]
+fn the_cookies_that_other_services_get_approve_nothing() {
+    let shop = Shop::start(&[]);
+    let (proxy, fred) = (&shop.node.proxy, McpUser::new("finance-fred"));
+    let page = fred.open(proxy, &link_in(&shop.refund(&json!({}))));
+
+    assert_eq!(fred.keep_cookies_of_whole_host(), 1);
+    fred.submit(proxy, &page, &[("status", "approved")]);
+    assert!(shop.refund(&json!({})).contains("must approve"));
+}
+
+#[test]
+fn an_approval_only_holds_for_its_server_although_others_have_the_same_plugin() {
+    let shop = Shop::start(&[]);
+    let (admin, proxy) = (&shop.node.admin, &shop.node.proxy);
+    let rules = json!([{"action": "approve", "approvers": ["finance"]}]);
+    let passing = json!({"mode": "passthrough-listener", "server": {"tag": null},
+        "tools": [{"name": "refund", "rules": rules}]});
+    shop.company.configure("mcp.ai-mcp-proxy", passing);
+    let refund_at = |service: &str| {
+        let service = admin.get(&format!("/services/{service}")).expect(200);
+        let route = json!({"service": {"id": service["id"]}});
+        admin.patch("/routes/mcp", route).expect(200);
+        shop.anna.call(proxy, "refund", &json!({}))
+    };
+
+    shop.approve(&refund_at("shop"));
+    assert!(refund_at("tracker").contains("must approve"));
+    assert_eq!(refund_at("shop"), "done");
+}
+
+#[test]
+fn an_approver_sees_the_numbers_that_a_rest_tool_sends() {
+    let shop = Shop::start(&[]);
+    let api = Upstream::respond(|request| Response::ok(request.path.clone()));
+    let rules = json!([{"action": "approve", "approvers": ["finance"]}]);
+    let amount = json!({"name": "amount", "in": "query", "schema": {"type": "number"}});
+    let tool = json!({"name": "pay", "description": "Pays", "method": "POST",
+        "parameters": [amount], "rules": rules});
+    let config = json!({"mode": "conversion-only", "tools": [tool]});
+    shop.company.add_source("api", &api, config);
+
+    // The number replaces a text of the same length, as the test's own JSON would round it too.
+    let (proxy, long) = (&shop.node.proxy, "0.123456789012345678901");
+    let text = "x".repeat(long.len() - 2);
+    let params = json!({"name": "pay", "arguments": {"query_amount": text}});
+    let request = String::from_utf8(shop.anna.request(proxy, "tools/call", params));
+    let request = request
+        .expect("a text")
+        .replace(&json!(text).to_string(), long);
+    let pay = || {
+        let mut connection = proxy.connect();
+        connection.send(&request);
+        text_of(&connection.response().json())
+    };
+
+    let held = pay();
+    let shown = shop.node.admin.get(&path_of(&held)).expect(200);
+    shop.approve(&held);
+    let sent = pay();
+    let (_, number) = sent.split_once("amount=").expect(&sent);
+    let shown = shown["arguments"].as_str().expect("a text");
+    assert!(shown.contains(&format!(": {number}\n")), "{shown} {sent}");
+}
+
+#[test]
+fn a_team_cannot_change_what_the_keys_of_others_sign() {
+    let shop = Shop::start(&[]);
+    let admin = &shop.node.admin;
+    admin.add("/key-sets", json!({"name": "gateway"}));
+    let config = json!({"key_set": "gateway", "kid": "first"});
+    shop.company.add_plugin("shop", "upstream-jwt", config);
+
+    admin.add("/rbac/roles", json!({"name": "shop"}));
+    let endpoints = json!({"endpoint": "*", "actions": "*"});
+    admin.add("/rbac/roles/shop/endpoints", endpoints);
+    let entities = json!({"entity_type": "team_tag", "entity_id": "shop", "actions": "*"});
+    admin.add("/rbac/roles/shop/entities", entities);
+    let send = |user: &str, method: &str, path: &str, body: Value| {
+        let headers = [JSON[0], ("Kong-Admin-Token", user)];
+        admin.send(method, path, &headers, body.to_string())
+    };
+    let user = |name, roles| json!({"name": name, "user_token": name, "roles": roles});
+    admin.add("/rbac/users", user("root", "super-admin"));
+    send("root", "POST", "/rbac/users", user("sue", "shop")).expect(201);
+
+    let change = |body| send("sue", "PATCH", "/plugins/shop.upstream-jwt", body);
+    change(json!({"config": {"audience": "tracker"}})).expect(403);
+    change(json!({"enabled": false})).expect(200);
+}
+
+#[test]
 fn a_route_without_ai_mcp_proxy_has_no_page() {
     let Shop { node, anna, .. } = &Shop::start(&[]);
     let status = || anna.open(&node.proxy, "/mcp/oauth/approvals").status;

@@ -15,7 +15,12 @@ pub struct McpUser {
     pub name: &'static str,
     /// The capabilities that their client declares.
     pub capabilities: Value,
-    cookies: Mutex<BTreeMap<String, String>>,
+    cookies: Mutex<BTreeMap<String, Cookie>>,
+}
+
+struct Cookie {
+    value: String,
+    path: String,
 }
 
 impl McpUser {
@@ -126,12 +131,20 @@ impl McpUser {
         assert!(page.text().contains("Disconnect"), "{}", page.text());
     }
 
+    /// Drops the cookies that only the gateway's own pages get, and returns their number.
+    pub fn keep_cookies_of_whole_host(&self) -> usize {
+        let mut cookies = self.cookies.lock().expect("no thread has panicked");
+        let before = cookies.len();
+        cookies.retain(|_, cookie| cookie.path == "/");
+        before - cookies.len()
+    }
+
     #[track_caller]
     fn browse(&self, proxy: &Client, url: &str, form: Option<&str>) -> Response {
         let mut cookies = self.cookies.lock().expect("no thread has panicked");
         let sent: Vec<_> = cookies
             .iter()
-            .map(|(name, it)| format!("{name}={it}"))
+            .map(|(name, it)| format!("{name}={}", it.value))
             .collect();
         let sent = sent.join("; ");
         let headers = [
@@ -143,7 +156,10 @@ impl McpUser {
         let response = proxy.send(method, &path, &headers, form.unwrap_or_default());
         for cookie in response.header_values("set-cookie") {
             let pair = cookie.split(';').next().and_then(|it| it.split_once('='));
-            cookies.extend(pair.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            let (name, value) = pair.expect("a name and a value");
+            let path = cookie.split("; ").find_map(|it| it.strip_prefix("Path="));
+            let (value, path) = (value.to_owned(), path.expect("a path").to_owned());
+            cookies.insert(name.to_owned(), Cookie { value, path });
         }
         response
     }

@@ -63,7 +63,8 @@ impl AdminPermissions {
                 "refers to a vault that your role doesn't include, or has options; ask an admin \
                  for a vault of your own",
             ),
-            Some(_) if !is_new => None,
+            // A key set is a secret, so the rest of the row decides what its keys sign.
+            Some(reach) if !is_new && reach != Reach::Entity("key_sets") => None,
             Some(Reach::SharedName) => {
                 let mut sharing = catalog.rows(row.schema.name).filter(|other| {
                     other.name() == row.name() && reaching_values(other).contains(found)

@@ -119,10 +119,10 @@
 //! model then gets a result with `isError` and the reason, and no limit counts the call. A tool can
 //! have 100 rules.
 //!
-//! Say what is allowed where you can. A rule that denies numbers above 100 doesn't match the text
-//! `"500"`, which many servers convert. A condition on a property also holds if that is missing or
-//! has another type, so `troop config lint` warns unless it is `required` and has a `type`.
-//! Keywords that check nothing, such as `format` or a typo, are rejected.
+//! Say what is allowed where you can. A rule that denies or holds numbers above 100 doesn't match
+//! the text `"500"`, which many servers convert. A condition on a property also holds if that is
+//! missing or has another type, so `troop config lint` warns unless it is `required` and has a
+//! `type`. Keywords that check nothing, such as `format` or a typo, are rejected.
 //!
 //! A call is also rejected if its arguments are no object, take too long to check, or would match
 //! other rules on a server that ignores the case of names. An `Mcp-Param-*` header must repeat its
@@ -132,6 +132,7 @@
 //! Behind a listener, the rules of both plugins must allow a call, and both see the caller that the
 //! listener's route has identified. As with `deny` lists, a rule that denies some `callers` also
 //! denies those who aren't identified. For a REST tool, use the names of arguments that it lists.
+//! Rules don't apply to the REST clients of a `conversion-only` route, so protect that route too.
 //!
 //! # Approvals
 //! A rule such as `{action: approve, approvers: [finance]}` holds a call back. The model gets a
@@ -143,7 +144,8 @@
 //!
 //! Approvers sign in at `<resource>/oauth/approvals`, if the route has `ai-mcp-oauth2` with
 //! `authorization_proxy`. They see the caller and all arguments. Nobody can approve there what they
-//! or their consumer have called, except callers themselves if `approvers` has `self`.
+//! or their consumer have called, except callers themselves if `approvers` has `self`. Scripts of
+//! the same origin can operate that page, so don't share its host with untrusted websites.
 //!
 //! The console and `/mcp-approvals` of the Admin API have the requests too. There, roles decide who
 //! may `PATCH` the `status` to `approved` or `denied`, and `approvers` doesn't apply. A team only

@@ -100,8 +100,13 @@ pub async fn access(
             let mut admission = state.admission(x, &editor.caller);
             let needed = admission.check_arguments([&rules], &call)?;
             if !needed.is_empty() || handles.continued.is_some() {
-                let source = (&**policy, rules);
-                let found = admission.find_approvals(&needed, source, call.message, &handles);
+                let service = x.service.as_ref().map(|service| service.id);
+                let target = approvals::CallTarget {
+                    endpoint: policy,
+                    source: rules,
+                    server: format!("{}{}", service.unwrap_or_default(), x.upstream.target),
+                };
+                let found = admission.find_approvals(&needed, target, &call, &handles);
                 held = Some(Box::pin(found).await?);
             }
         }

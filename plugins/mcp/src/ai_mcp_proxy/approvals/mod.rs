@@ -1,7 +1,7 @@
 //! Holds back a call until a person has approved it, and then lets it run once.
 //!
-//! The ID of a request's row is derived from the caller, the tool, the rule and the arguments. So
-//! repeating a call finds the same request, and any other call finds none.
+//! The ID of a request's row is derived from the caller, the server, the tool, the rule and the
+//! arguments. So repeating a call finds the same request, and any other call finds none.
 //!
 //! A server may ask the client for input before it finishes a call. Its `requestState` then gets an
 //! [`ApprovedCall`], with which the same call can continue once.
@@ -23,10 +23,12 @@ use troop_plugin::{Exchange, Services, unix_now};
 use troop_runtime::services::entities::{ClaimError, EntityChange};
 use uuid::Uuid;
 
+use super::arguments::ToolCall;
 use super::handles::{ApprovedCall, Handles, invalid_handle};
 use super::policy::{Admission, Policy, Rules};
 use crate::kit::error::{RpcError, RpcResult};
-use crate::kit::outline::{Outline, Place};
+use crate::kit::json;
+use crate::kit::outline::Place;
 use config::ApprovalOptions;
 
 /// The entry of `approvers` that lets callers confirm their own calls.
@@ -46,12 +48,19 @@ pub struct NeededApproval<'a> {
     pub approvers: &'a [String],
 }
 
+/// Where a call comes in, and where it would run.
+pub struct CallTarget<'a> {
+    /// The plugin that has received it.
+    pub endpoint: &'a Policy,
+    /// The rules that are nearest to the tool.
+    pub source: Rules<'a>,
+    /// Tells servers apart, as one plugin can serve several.
+    pub server: String,
+}
+
 /// A call that needs approvals, or continues an approved one.
 pub struct HeldCall<'a> {
-    /// The plugin that has received it.
-    endpoint: &'a Policy,
-    /// The rules that are nearest to the tool.
-    source: Rules<'a>,
+    target: CallTarget<'a>,
     caller: CallerId,
     arguments: String,
     digest: String,
@@ -69,16 +78,17 @@ struct CallerId {
 }
 
 impl Admission<'_> {
-    /// Finds the approvals of a call, or fails with what the model should do next. `source` has the
-    /// rules that are nearest to the tool. The call may only run after [`Self::use_approvals`].
+    /// Finds the approvals of a call, or fails with what the model should do next. The call may
+    /// only run after [`Self::use_approvals`].
     pub async fn find_approvals<'p>(
         &mut self,
         needed: &[NeededApproval<'p>],
-        (endpoint, source): (&'p Policy, Rules<'p>),
-        message: &Outline<'_>,
+        target: CallTarget<'p>,
+        tool_call: &ToolCall<'_>,
         handles: &Handles,
     ) -> RpcResult<Box<HeldCall<'p>>> {
-        let mut call = Box::new(HeldCall::new(self.x, endpoint, source, message)?);
+        let (endpoint, message) = (target.endpoint, tool_call.message);
+        let mut call = Box::new(HeldCall::new(self.x, target, tool_call)?);
 
         // A server may act on its state alone, so only the call that it belongs to can bring it.
         if message.raw(Place::RequestState).is_some() {
@@ -119,11 +129,11 @@ impl Admission<'_> {
     /// Wins the only use of a call's approvals. A crash after this uses them up. Returns what lets
     /// the call continue if its server asks for input.
     pub async fn use_approvals(&mut self, call: &HeldCall<'_>) -> RpcResult<ApprovedCall> {
-        let (services, now) = (&call.endpoint.services, unix_now().as_secs());
+        let (services, now) = (&call.target.endpoint.services, unix_now().as_secs());
         let expires = if let Some(continued) = call.continued {
             let used = use_once(services, &continued.step).await;
             let action = if used.is_ok() { "continue" } else { "deny" };
-            self.record_approval(&call.source, action, call, None);
+            self.record_approval(&call.target.source, action, call, None);
             used?;
             continued.expires
         } else {
@@ -152,7 +162,11 @@ impl Admission<'_> {
         approval: &NeededApproval<'_>,
         id: Uuid,
     ) -> RpcResult<()> {
-        let (x, services, policy) = (self.x, &call.endpoint.services, approval.rules.policy);
+        let (x, services, policy) = (
+            self.x,
+            &call.target.endpoint.services,
+            approval.rules.policy,
+        );
         let current = services.configuration.load();
         let current = current.as_ref().unwrap_or(&x.configuration);
         let all = current.children::<McpApproval>("plugin", policy.id);
@@ -166,10 +180,10 @@ impl Admission<'_> {
         let sealed = sealed.ok_or_else(|| unavailable(&"approvals.secrets has no value"))?;
         let (caller, tool) = (
             display_name(x),
-            self.called_tool.unwrap_or(call.source.name),
+            self.called_tool.unwrap_or(call.target.source.name),
         );
         let Value::Object(fields) = json!({
-            "id": id, "plugin": {"id": policy.id}, "endpoint": call.endpoint.id,
+            "id": id, "plugin": {"id": policy.id}, "endpoint": call.target.endpoint.id,
             "nonce": Uuid::new_v4(), "caller": caller, "caller_id": call.caller.account,
             "credential": call.caller.credential, "tool": tool, "arguments": sealed,
             "digest": call.digest, "approvers": approval.approvers,
@@ -209,12 +223,8 @@ impl Admission<'_> {
 }
 
 impl<'a> HeldCall<'a> {
-    fn new(
-        x: &Exchange,
-        endpoint: &'a Policy,
-        source: Rules<'a>,
-        message: &Outline<'_>,
-    ) -> RpcResult<Self> {
+    fn new(x: &Exchange, target: CallTarget<'a>, call: &ToolCall<'_>) -> RpcResult<Self> {
+        let endpoint = target.endpoint;
         if !endpoint.services.can_change_entities() {
             tracing::error!(plugin = %endpoint.id, "{NEEDS_STORAGE}");
             let advice = "It needs an approval, which this gateway can't store. Tell the user, who \
@@ -225,15 +235,20 @@ impl<'a> HeldCall<'a> {
             let advice = "It needs an approval, which only callers with a credential can get.";
             return Err(not_run(403, advice));
         };
-        let Some(arguments) = text::exact_text(message.raw(Place::Arguments).unwrap_or("{}"))
-        else {
+
+        // A REST tool sends the parsed arguments, in which very long numbers are rounded.
+        let sent = call.message.raw(Place::Arguments).unwrap_or("{}");
+        let arguments = match call.rest_tool.and_then(|_| json::parse(sent).ok()) {
+            Some(parsed) => text::exact_text(&parsed.tree.to_string()),
+            None => text::exact_text(sent),
+        };
+        let Some(arguments) = arguments else {
             let advice = "It needs an approval, for which its arguments can have at most 64 KiB.";
             return Err(not_run(413, advice));
         };
 
         Ok(Self {
-            endpoint,
-            source,
+            target,
             caller,
             digest: troop_model::hex(&Sha256::digest(&arguments)),
             arguments,
@@ -245,8 +260,9 @@ impl<'a> HeldCall<'a> {
     /// The same for all repeats of the call, and for no other call.
     fn id(&self) -> Uuid {
         let caller = (&self.caller.account, &self.caller.credential);
-        let tool = (self.source.policy.id, self.source.name);
-        hashed(&json!([self.endpoint.id, caller, tool, self.digest]))
+        let CallTarget { source, server, .. } = &self.target;
+        let tool = (server, source.policy.id, source.name);
+        hashed(&json!([self.target.endpoint.id, caller, tool, self.digest]))
     }
 
     fn row_id(&self, approval: &NeededApproval<'_>) -> Uuid {

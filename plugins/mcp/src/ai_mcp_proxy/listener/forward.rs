@@ -18,7 +18,7 @@ use super::links::LinkUse;
 use super::relay::{Relay, mirror_arguments, translated, wrapped_id};
 use super::session::ServerLink;
 use super::sources::Source;
-use crate::ai_mcp_proxy::approvals::forbid_retries;
+use crate::ai_mcp_proxy::approvals::{CallTarget, forbid_retries};
 use crate::ai_mcp_proxy::arguments::ToolCall;
 use crate::ai_mcp_proxy::call::{CallState, ServerCall};
 use crate::ai_mcp_proxy::config::Pinning;
@@ -239,8 +239,12 @@ impl Visit<'_> {
         let mut edits = handles.open_all(&self.policy.keys, &message.outline);
         let mut held = None;
         if message.method == "tools/call" && (!needed.is_empty() || handles.continued.is_some()) {
-            let plugins = (&**self.policy, nearest_rules);
-            let found = admission.find_approvals(&needed, plugins, call.message, &handles);
+            let target = CallTarget {
+                endpoint: self.policy,
+                source: nearest_rules,
+                server: source.key.to_string(),
+            };
+            let found = admission.find_approvals(&needed, target, &call, &handles);
             held = Some(Box::pin(found).await?);
         }
 

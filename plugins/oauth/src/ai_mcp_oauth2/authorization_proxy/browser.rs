@@ -40,7 +40,7 @@ impl SealedValue for SealedSignIn {
     const LIFETIME: Option<std::time::Duration> = Some(PAGE_TIME);
 }
 
-/// A browser that has signed in, as a cookie. It has no owner.
+/// A browser that has signed in, as a cookie. Its owner is the value of a second cookie.
 #[derive(Deserialize, Serialize)]
 struct SealedBrowser {
     provider_token: String,
@@ -110,8 +110,9 @@ impl AuthorizationProxy {
         x: &mut Exchange,
         plugin: &AiMcpOAuth2,
     ) -> Result<Option<String>, LoginError> {
-        let sealed = self.session_cookie().joined(x);
-        let browser = sealed.and_then(|text| self.keys.open::<SealedBrowser>(x, "", &text));
+        let [owner, sealed] = self.session_cookies().map(|cookie| cookie.joined(x));
+        let browser = (owner.zip(sealed))
+            .and_then(|(owner, sealed)| self.keys.open::<SealedBrowser>(x, &owner, &sealed));
         let Some(browser) = browser else {
             return Ok(None);
         };
@@ -190,18 +191,23 @@ impl AuthorizationProxy {
             provider_token: issued::decoded(&issued.access_token),
             form_token: random_text(),
         };
-        let cookies = self
-            .session_cookie()
-            .split(&self.keys.seal(x, "", &browser));
+        let (owner, [of_owner, of_session]) = (random_text(), self.session_cookies());
+        let cookies = of_session.split(&self.keys.seal(x, &owner, &browser));
         let too_large = "the provider's token is too large for cookies";
         let mut cookies = cookies.ok_or_else(|| LoginError::of_provider(too_large))?;
+        cookies.extend(of_owner.split(&owner).unwrap_or_default());
         cookies.extend(cookie.clear_parts(x));
         Ok(Some(with_cookies(redirect(&page, &[]), cookies)))
     }
 
-    /// Several resources can share a host, and each has its own session.
-    fn session_cookie(&self) -> CookieSettings {
-        self.cookie(&format!("troop-user-{}", &digest(&self.resource)[..8]))
+    /// A session needs both cookies: other hosts of the domain can't set the first, and other
+    /// services of this host don't get the second. Each resource has its own.
+    fn session_cookies(&self) -> [CookieSettings; 2] {
+        let resource = &digest(&self.resource)[..8];
+        [
+            self.cookie(&format!("troop-browser-{resource}")),
+            self.private_cookie(&format!("troop-user-{resource}")),
+        ]
     }
 
     fn sign_in_cookie(&self, state: &str) -> CookieSettings {

@@ -177,16 +177,26 @@ impl AuthorizationProxy {
     /// With `__Host-`, other hosts of the domain can't set the cookie. That needs HTTPS, which only
     /// a loopback resource can lack.
     pub(super) fn cookie(&self, name: &str) -> CookieSettings {
+        self.cookie_below("/", "__Host-", name)
+    }
+
+    /// A cookie that browsers don't send to the other services of the host.
+    pub(super) fn private_cookie(&self, name: &str) -> CookieSettings {
+        let pages = self.url("/oauth");
+        self.cookie_below(super::split_origin(&pages).1, "__Secure-", name)
+    }
+
+    fn cookie_below(&self, path: &str, secure_prefix: &str, name: &str) -> CookieSettings {
         let secure = self.issuer.starts_with("https:");
         let scope = CookieScope {
             domain: None,
-            path: "/",
+            path,
             same_site: "Lax",
             secure,
             http_only: true,
         };
         CookieSettings {
-            name: format!("{}{name}", if secure { "__Host-" } else { "" }),
+            name: format!("{}{name}", if secure { secure_prefix } else { "" }),
             attributes: scope.attributes(),
             max_age: Some(PAGE_TIME),
         }
