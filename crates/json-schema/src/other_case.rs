@@ -239,7 +239,6 @@ impl<'a> FoundSchemas<'a> {
 
 #[cfg(test)]
 mod tests {
-    use ahash::AHashMap;
     use serde_json::json;
 
     use crate::{Draft, ValidationBudget, compile, validate_request};
