@@ -43,6 +43,8 @@ pub mod upgrade;
 #[cfg(test)]
 mod documents_tests;
 
+use std::panic::resume_unwind;
+
 #[cfg(test)]
 use troop_bundled as _;
 use troop_settings::Settings;
@@ -162,7 +164,10 @@ fn run_as(
                 started();
             }
         });
-        Ok::<_, StartError>(node.serve().await)
+
+        // This future is polled whenever any actor of the thread wakes up, and a task isn't.
+        let served = actix_rt::spawn(node.serve()).await;
+        Ok::<_, StartError>(served.unwrap_or_else(|error| resume_unwind(error.into_panic())))
     });
 
     let outcome = match ended? {
