@@ -34,13 +34,13 @@ pub struct ProxyHooks {
     /// Whether the `response` phase runs although the response is gRPC. The plugin must convert the
     /// [`BufferedTrailers`], which the client doesn't get.
     pub buffers_call: bool,
-    /// Set by the engine before header filters run.
+    /// Set by the engine before a responder or the header filters run.
     pub is_stopping: Option<watch::Receiver<bool>>,
 }
 
 impl ProxyHooks {
     /// Completes when the node begins to stop, but not at a reload. For endless responses. Call it
-    /// in the header filter, after an earlier phase has called [`Exchange::hooks`].
+    /// in a responder, or in the header filter after an earlier call of [`Exchange::hooks`].
     pub fn stopping(&self) -> Pin<Box<dyn Future<Output = ()>>> {
         let is_stopping = self.is_stopping.clone();
         Box::pin(async move {

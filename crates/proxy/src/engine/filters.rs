@@ -42,9 +42,7 @@ struct FilteredAhead {
 
 impl ProxyEngine {
     pub(super) fn filter_headers(&self, x: &mut Exchange) {
-        if let Some(hooks) = &mut x.hooks {
-            hooks.is_stopping = Some(self.is_stopping.subscribe());
-        }
+        self.subscribe_to_stop(x);
 
         let observers = FilterObservers::of(x);
         for observer in &observers {

@@ -64,6 +64,14 @@ impl ProxyEngine {
         }
     }
 
+    /// Lets the plugins of a request wait for [`Self::announce_stop`].
+    #[inline]
+    pub(super) fn subscribe_to_stop(&self, x: &mut Exchange) {
+        if let Some(hooks) = &mut x.hooks {
+            (hooks.is_stopping).get_or_insert_with(|| self.is_stopping.subscribe());
+        }
+    }
+
     /// Tells plugins when the node begins to stop. Never returns.
     pub async fn announce_stop(&self, mut stages: watch::Receiver<ShutdownStage>) {
         let is_stopping = stages

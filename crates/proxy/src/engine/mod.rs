@@ -265,6 +265,7 @@ impl ProxyEngine {
         }
         self.access(x, entry, Entrant::Client).await?;
         if let Some(responder) = access::responder(x) {
+            self.subscribe_to_stop(x);
             if entry.plan.buffers_responses {
                 out_of_line(|| self.respond_and_stream(x, responder)).await?;
             } else {
