@@ -294,9 +294,6 @@ pub async fn requests(
         RequestPath::Chat => vec![live::CHAT.to_owned()],
         RequestPath::Grpc => vec![grpc::METHOD.to_owned()],
         RequestPath::Mcp => {
-            if setup.service == Some(SpecialService::McpUserLogin) {
-                mcp_login::connect_account(at).await?;
-            }
             let credential = match setup.service {
                 Some(SpecialService::McpSharedToken | SpecialService::McpUserLogin) => {
                     format!("Authorization: Bearer {}", key(0))

@@ -13,6 +13,7 @@ use crate::admin::Admin;
 use crate::cpu::Cpus;
 use crate::documents::{Sinks, document};
 use crate::equal_work::log_file::LogFile;
+use crate::mcp_login;
 use crate::peers::{GatewayAddresses, RunningGateway, TestBed};
 use crate::scenarios::{GatewaySetup, SpecialService};
 use crate::service::{ChildProcess, free_addresses};
@@ -242,6 +243,9 @@ impl LaunchCommand {
         let plugins = chosen(setup, &admin.plugins().await?)?;
         if !from_file {
             load(&mut admin, setup, &plugins, place, &sinks).await?;
+        }
+        if setup.service == Some(SpecialService::McpUserLogin) {
+            mcp_login::connect_account(http).await?;
         }
         let listeners = GatewayAddresses {
             http,

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use serde_json::json;
 use troop_catalog::{Catalog, row};
 use troop_lint::{FindingLevel, LintCoverage, lint};
+use troop_plugin::Services;
 use troop_settings::value::UntrustedLua;
 use troop_snapshot::offline;
 
@@ -52,7 +53,11 @@ pub fn run(options: &LintOptions, name: Program) -> CommandResult {
         };
         (Catalog::of(file.rows), settings.router_flavor, coverage)
     };
-    let snapshot = offline::snapshot(catalog, flavor);
+
+    // A node has a store by default, so plugins that need one are no mistake.
+    let mut services = Services::offline();
+    services.node.has_database = true;
+    let snapshot = offline::snapshot_with(catalog, flavor, services);
     let seconds = row::now() / 1000;
     findings.extend(lint(
         &snapshot,

@@ -51,6 +51,7 @@ pub struct McpApproval {
     /// SHA-256 of `arguments`.
     pub digest: String,
     /// Who can decide on the gateway's page.
+    #[field(comma_separated)]
     pub approvers: Vec<String>,
     /// `pending`, `approved` or `denied`.
     #[field(default = "pending")]

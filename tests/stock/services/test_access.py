@@ -115,10 +115,10 @@ def respond(received: Received) -> Reply:
 class Site:
     """A gateway whose configuration each test replaces."""
 
-    def __init__(self, lab: Lab) -> None:
-        self.server = MockServer(lab, respond)
+    def __init__(self, lab: Lab, has_store: bool = False) -> None:
+        self.server, self.has_store = MockServer(lab, respond), has_store
         self.file = lab.new_folder() / "kong.json"
-        self.gateway = lab.gateway({"consumers": [{"username": "anna"}]})
+        self.gateway = lab.gateway(None if has_store else {"consumers": [{"username": "anna"}]})
 
     def serve(self, case: Case, *more: Config) -> None:
         config = case.config | ({"opa_port": self.server.port} if case.plugin == "opa" else {})
@@ -164,7 +164,11 @@ class Site:
             "services": [{"name": "api", "url": self.server.url, "routes": routes, "plugins": of_service}],
         }
         self.file.write_text(json.dumps(document))
-        self.gateway.admin("POST", "/config", document)
+        if self.has_store:
+            done = self.gateway.run("config", "db_import", str(self.file))
+            assert done.returncode == 0, done.stderr
+        else:
+            self.gateway.admin("POST", "/config", document)
 
     def send(self, case: Case, **headers: str) -> Response:
         return self.gateway.request("POST" if case.body else "GET", "/api", case.body, case.headers | headers)
@@ -249,7 +253,9 @@ def test_a_route_that_rejects_strangers_is_not_public(site: Site, case: Case) ->
 
 
 @pytest.mark.parametrize("case", RESTRICTING, ids=str)
-def test_a_restriction_is_named(site: Site, case: Case) -> None:
+def test_a_restriction_is_named(site: Site, lab: Lab, case: Case) -> None:
+    if case.plugin == "user-login":
+        site = Site(lab, has_store=True)
     site.serve(case)
     response, explained = site.send(case), site.explain(case)
 

@@ -183,6 +183,8 @@ fn operators_can_not_use_credentials_below_other_entities() {
         "consumer_group_consumers",
         "degraphql_routes",
         "graphql_ratelimiting_cost_decorations",
+        // Operators can disconnect users, and no response has their tokens.
+        "user_connections",
     ];
     let others = entities::ENTITIES.iter();
     for entity in others.filter(|entity| !permitted.contains(&entity.name)) {
