@@ -12,7 +12,7 @@ from envoy_cases import ALL_MESSAGES, CASES, HEADERS, Case, Outcome
 from google.protobuf.json_format import MessageToDict
 from harness import free_port, wait_for
 from routes import ON_ALL_WORKERS, Route
-from servers import CHUNKED, END, EVENTS, Gate, Instead, Processor, Received, Script, change, chunk, head, headers, headers_of, respond, whole
+from servers import CHUNKED, END, EVENTS, Gate, Instead, Processor, Script, change, chunk, head, headers, headers_of, respond, whole
 
 SHOUT: Script = {"response_body": lambda message: change("response_body", body=message.body.upper())}
 MCP = {"Accept": "application/json, text/event-stream"}
@@ -228,7 +228,7 @@ def test_calls_and_results_of_mcp_listeners_are_processed(route: Route, is_on_so
 def listener_with_a_server(route: Route, content_type: str) -> Route:
     """Makes the route's service an MCP server whose tool returns a secret, and returns a listener for it."""
 
-    def answer(request: Received) -> list[bytes]:
+    def answer(request):
         message = json.loads(request.body or "{}")
         results = {
             "initialize": {"protocolVersion": "2025-06-18", "capabilities": {"tools": {}}, "serverInfo": {"name": "notes", "version": "1"}},
