@@ -47,6 +47,16 @@ fn only_the_users_own_server_gets_their_token() {
     assert!(!node.log().contains("anna.access1"));
     node.admin.post("/user-connections", json!({})).expect(405);
 
+    // Whoever may change a route could otherwise read and change the connections below it.
+    let nested = "/routes/tracker/user-connections";
+    let id = connections["data"][0]["id"].as_str().expect("an ID");
+    for path in [nested, &format!("{nested}/{id}")] {
+        for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+            let status = node.admin.send(method, path, &[], "").status;
+            assert_eq!(status, 404, "{method} {path}");
+        }
+    }
+
     let other = Upstream::start("another server");
     let change = json!({"url": other.url()});
     node.admin.patch("/services/tracker", change).expect(200);

@@ -183,7 +183,7 @@ fn operators_can_not_use_credentials_below_other_entities() {
         "consumer_group_consumers",
         "degraphql_routes",
         "graphql_ratelimiting_cost_decorations",
-        // Operators can disconnect users, and no response has their tokens.
+        // Operators can disconnect users. These rows show no tokens, and have no nested path.
         "user_connections",
     ];
     let others = entities::ENTITIES.iter();
