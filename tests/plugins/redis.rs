@@ -475,7 +475,7 @@ fn a_redis_cluster_shares_cached_responses() {
         .map(|server| json!({"ip": "127.0.0.1", "port": server.port}));
     let config = json!({"strategy": "redis", "redis": {"cluster_nodes": nodes}});
     let plugin = node.add_plugin("proxy-cache-advanced", config);
-    let paths: Vec<String> = (0..20).map(|n| format!("/{n}")).collect();
+    let paths: Vec<String> = (0..100).map(|n| format!("/{n}")).collect();
     for path in &paths {
         wait_for("the response is cached", || {
             let response = node.proxy.get(path);
@@ -483,7 +483,14 @@ fn a_redis_cluster_shares_cached_responses() {
             response.header("X-Cache-Status") == Some("Hit")
         });
     }
-    assert!(servers.iter().all(|server| !server.keys().is_empty()));
+
+    // A node serves a response while it is still writing it. One more key holds the generation.
+    let counts = || servers.each_ref().map(|server| server.keys().len());
+    wait_for("Redis has all responses", || {
+        counts().iter().sum::<usize>() == paths.len() + 1
+    });
+    assert!(!counts().contains(&0), "{:?}", counts());
+
     let hit = node.proxy.get("/0");
     let key = hit.header("X-Cache-Key").expect("a key");
     let id = plugin["id"].as_str().expect("an ID");
