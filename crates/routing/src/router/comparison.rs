@@ -8,6 +8,7 @@ use troop_model::Route;
 use troop_model::listen::Transport;
 
 use crate::router::entry::{IndexedRoute, expand};
+use crate::router::route_list::ListedRoute;
 use crate::router::{Router, RouterInput};
 
 /// Why a route doesn't get a request.

@@ -9,6 +9,7 @@ use troop_model::route_regex::{RequiredTexts, RouteRegex};
 
 use crate::router::comparison::Mismatch;
 use crate::router::pattern::{HeaderPattern, HostPattern, RouteHost};
+use crate::router::route_list::ListedRoute;
 use crate::router::shortlist::{RequestPart, Requirement};
 use crate::router::{RouterFlavor, RouterInput};
 
@@ -309,37 +310,7 @@ impl IndexedRoute {
             .chain(patterns.iter().map(|pattern| pattern.literal.as_str()))
     }
 
-    /// What matching requests have besides one of the prefixes.
-    pub fn requirement(&self) -> Requirement {
-        let headers = self.headers.iter().map(|(name, wanted)| {
-            let part = RequestPart::header(name);
-            let each = wanted.iter().map(|value| match value {
-                HeaderPattern::Exact(value) => Requirement::texts(&part, &[value]),
-                HeaderPattern::Pattern(regex) => Requirement::texts(&part, &regex.required_texts()),
-            });
-            Requirement::Any(each.collect())
-        });
-
-        let path = match &self.paths {
-            Paths::Any | Paths::Plain(_) => None,
-            Paths::Patterns(patterns) => {
-                let texts = patterns.iter().map(|pattern| &*pattern.texts);
-                let each = texts.map(|texts| Requirement::texts(&RequestPart::Path, texts));
-                Some(Requirement::Any(each.collect()))
-            }
-        };
-        Requirement::All(headers.chain(path).collect())
-    }
-
-    /// Compares the precedence of two entries: by priority, then the older route.
-    pub fn order(&self, other: &Self) -> std::cmp::Ordering {
-        other
-            .priority
-            .cmp(&self.priority)
-            .then_with(|| (self.created_at, self.id).cmp(&(other.created_at, other.id)))
-    }
-
-    /// Why this entry comes after `selected` in [`Self::order`].
+    /// Why this entry comes after `selected` in [`ListedRoute::order`].
     pub fn disadvantage(&self, selected: &Self) -> &'static str {
         match self.priority.disadvantage(selected.priority) {
             Some(why) => why,
@@ -449,6 +420,38 @@ impl IndexedRoute {
                 Some((captures.whole.as_ref()?.len(), captures))
             }),
         }
+    }
+}
+
+impl ListedRoute for IndexedRoute {
+    /// What matching requests have besides one of the prefixes.
+    fn requirement(&self) -> Requirement {
+        let headers = self.headers.iter().map(|(name, wanted)| {
+            let part = RequestPart::header(name);
+            let each = wanted.iter().map(|value| match value {
+                HeaderPattern::Exact(value) => Requirement::texts(&part, &[value]),
+                HeaderPattern::Pattern(regex) => Requirement::texts(&part, &regex.required_texts()),
+            });
+            Requirement::Any(each.collect())
+        });
+
+        let path = match &self.paths {
+            Paths::Any | Paths::Plain(_) => None,
+            Paths::Patterns(patterns) => {
+                let texts = patterns.iter().map(|pattern| &*pattern.texts);
+                let each = texts.map(|texts| Requirement::texts(&RequestPart::Path, texts));
+                Some(Requirement::Any(each.collect()))
+            }
+        };
+        Requirement::All(headers.chain(path).collect())
+    }
+
+    /// Compares the precedence of two entries: by priority, then the older route.
+    fn order(&self, other: &Self) -> std::cmp::Ordering {
+        other
+            .priority
+            .cmp(&self.priority)
+            .then_with(|| (self.created_at, self.id).cmp(&(other.created_at, other.id)))
     }
 }
 

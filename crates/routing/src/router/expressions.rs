@@ -3,10 +3,10 @@
 //! Expressions are evaluated one after the other. Those that require a certain path prefix
 //! (`http.path ^= "/a" && ...`) are stored in the bucket of this prefix, so that a request only
 //! evaluates the buckets for its path. Within a bucket, those that require certain hosts are only
-//! evaluated for these, and a long list is narrowed down by a [`Shortlist`].
+//! evaluated for these, and a long list is narrowed down by the texts that they require.
 
 use std::borrow::Cow;
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
@@ -24,7 +24,8 @@ use troop_model::route_regex::RequiredTexts;
 use uuid::Uuid;
 
 use crate::router::condition::{SimpleCondition, header_values};
-use crate::router::shortlist::{RequestPart, Requirement, Shortlist};
+use crate::router::route_list::{ListChange, ListedRoute, RouteList};
+use crate::router::shortlist::{RequestPart, Requirement};
 use crate::router::{RouteMatch, RouterInput};
 
 /// The fields available in expressions.
@@ -85,60 +86,76 @@ pub struct Expressions {
 struct ExpressionBucket {
     prefix: String,
     /// Those that require certain hosts.
-    by_host: AHashMap<Arc<str>, ExpressionList>,
-    others: ExpressionList,
+    by_host: FlatMap<Arc<HostExpressions>>,
+    others: Option<Arc<RouteList<RouteExpression>>>,
 }
 
+struct HostExpressions {
+    host: Box<str>,
+    list: RouteList<RouteExpression>,
+}
+
+/// An expression that is added (`true`) or removed.
+type ExpressionEdit = (Arc<RouteExpression>, bool);
+
 impl ExpressionBucket {
-    fn new<'a>(prefix: &str, members: impl Iterator<Item = &'a Arc<RouteExpression>>) -> Self {
-        let mut members = Vec::from_iter(members);
-        members.sort_by(|a, b| b.order.cmp(&a.order));
-
-        let (mut by_host, mut others) = (AHashMap::<_, Vec<_>>::new(), Vec::new());
-        for member in members {
-            if member.hosts.is_empty() {
-                others.push(Arc::clone(member));
-            }
-            for host in &member.hosts {
-                let of_host = by_host.entry(Arc::clone(host)).or_default();
-                of_host.push(Arc::clone(member));
+    /// The bucket after these edits, unless it is empty.
+    fn edited(before: Option<&Self>, prefix: String, edits: &[ExpressionEdit]) -> Option<Self> {
+        let mut changes = AHashMap::<Option<&str>, ListChange<'_, _>>::new();
+        for (member, is_added) in edits {
+            let hosts = member.hosts.iter().map(|host| Some(&**host));
+            for host in hosts.chain(member.hosts.is_empty().then_some(None)) {
+                let change = changes.entry(host).or_default();
+                if *is_added {
+                    change.add(member);
+                } else {
+                    change.remove(member);
+                }
             }
         }
 
-        let by_host = by_host.into_iter();
-        let by_host = by_host.map(|(host, members)| (host, ExpressionList::new(members)));
-        Self {
-            prefix: prefix.to_owned(),
-            by_host: by_host.collect(),
-            others: ExpressionList::new(others),
+        let mut by_host = before.map_or_else(FlatMap::default, |bucket| bucket.by_host.clone());
+        let mut others = before.and_then(|bucket| bucket.others.clone());
+        for (host, change) in changes {
+            let Some(host) = host else {
+                others = RouteList::changed(others.as_deref(), change).map(Arc::new);
+                continue;
+            };
+            let list = RouteList::changed(by_host.get(host).map(|known| &known.list), change);
+            let name = host.into();
+            match list {
+                Some(list) => by_host.insert(host, Arc::new(HostExpressions { host: name, list })),
+                None => by_host.remove(host),
+            };
         }
+
+        (others.is_some() || !by_host.is_empty()).then_some(Self {
+            prefix,
+            by_host,
+            others,
+        })
     }
 
     /// The members that may match a request for this host.
-    fn lists(&self, host: &str) -> impl Iterator<Item = &ExpressionList> + use<'_> {
-        let lists = [self.by_host.get(host), Some(&self.others)];
-        lists.into_iter().flatten()
+    fn lists(&self, host: &str) -> impl Iterator<Item = &RouteList<RouteExpression>> + use<'_> {
+        let of_host = self.by_host.get(host).map(|known| &known.list);
+        of_host.into_iter().chain(self.others.as_deref())
     }
 }
 
-struct ExpressionList {
-    /// Sorted by precedence.
-    members: Vec<Arc<RouteExpression>>,
-    shortlist: Shortlist,
+impl Keyed<str> for HostExpressions {
+    fn has_key(&self, host: &str) -> bool {
+        *self.host == *host
+    }
 }
 
-impl ExpressionList {
-    fn new(members: Vec<Arc<RouteExpression>>) -> Self {
-        let shortlist = Shortlist::of(&members, |member| member.requirement.clone());
-        Self { members, shortlist }
+impl ListedRoute for RouteExpression {
+    fn order(&self, other: &Self) -> Ordering {
+        other.order.cmp(&self.order)
     }
 
-    #[inline]
-    fn candidates<'a>(
-        &'a self,
-        query: &RouterInput<'_>,
-    ) -> impl Iterator<Item = &'a Arc<RouteExpression>> + use<'a> {
-        (self.shortlist.candidates(query)).map(|at| &self.members[at])
+    fn requirement(&self) -> Requirement {
+        self.requirement.clone()
     }
 }
 
@@ -147,7 +164,7 @@ struct RouteExpression {
     order: RouteOrder,
     route_index: usize,
     /// The hosts of which it requires one. Empty if it may match any.
-    hosts: Box<[Arc<str>]>,
+    hosts: Box<[Box<str>]>,
     requirement: Requirement,
     condition: RouteCondition,
 }
@@ -185,10 +202,10 @@ enum RouteCondition {
 /// Creates [`Expressions`]. Each expression is compiled once.
 #[derive(Default)]
 pub struct ExpressionsBuilder {
-    members: AHashMap<String, BTreeMap<usize, Arc<RouteExpression>>>,
-    /// The path prefix of each route.
-    prefixes: AHashMap<usize, String>,
-    changed: BTreeSet<String>,
+    /// The path prefix and the expression of each route.
+    members: AHashMap<usize, (String, Arc<RouteExpression>)>,
+    /// What has changed since the last result, by path prefix.
+    edits: AHashMap<String, Vec<ExpressionEdit>>,
     /// Number of buckets for each prefix length.
     lengths: BTreeMap<usize, usize>,
     /// How often each field is used.
@@ -206,7 +223,7 @@ impl ExpressionsBuilder {
         let expression = compile(expression)?;
         let prefix = prefix(&expression).unwrap_or_default();
         let hosts = hosts(&expression).unwrap_or_default();
-        let hosts = hosts.into_iter().map(Arc::from).collect();
+        let hosts = hosts.into_iter().map(Box::from).collect();
         let requirement = requirement(&expression);
         let condition = match SimpleCondition::of(&expression) {
             Some(simple) => RouteCondition::Simple(simple),
@@ -216,58 +233,46 @@ impl ExpressionsBuilder {
             }
         };
 
-        let members = self.members.entry(prefix.clone()).or_default();
-        if members.is_empty() {
-            *self.lengths.entry(prefix.len()).or_default() += 1;
-        }
-        members.insert(
+        let member = Arc::new(RouteExpression {
+            order: RouteOrder::of(route),
             route_index,
-            Arc::new(RouteExpression {
-                order: RouteOrder::of(route),
-                route_index,
-                hosts,
-                requirement,
-                condition,
-            }),
-        );
-        self.changed.insert(prefix.clone());
-        self.prefixes.insert(route_index, prefix);
+            hosts,
+            requirement,
+            condition,
+        });
+        self.remove(route_index);
+        let edits = self.edits.entry(prefix.clone()).or_default();
+        edits.push((Arc::clone(&member), true));
+        self.members.insert(route_index, (prefix, member));
         Ok(())
     }
 
     pub fn remove(&mut self, route_index: usize) {
-        let Some(prefix) = self.prefixes.remove(&route_index) else {
+        let Some((prefix, member)) = self.members.remove(&route_index) else {
             return;
         };
-        if let Some(members) = self.members.get_mut(&prefix) {
-            if let Some(member) = members.remove(&route_index)
-                && let RouteCondition::Engine(expression) = &member.condition
-            {
-                expression.remove_from_counter(&mut self.fields);
-            }
-            if members.is_empty() {
-                self.members.remove(&prefix);
-                if let Some(count) = self.lengths.get_mut(&prefix.len()) {
-                    *count -= 1;
-                }
-            }
+        if let RouteCondition::Engine(expression) = &member.condition {
+            expression.remove_from_counter(&mut self.fields);
         }
-        self.changed.insert(prefix);
+        self.edits.entry(prefix).or_default().push((member, false));
     }
 
     /// The current expressions.
     pub fn made(&mut self) -> Expressions {
-        if self.changed.is_empty() {
+        if self.edits.is_empty() {
             return self.made.clone();
         }
-        for prefix in std::mem::take(&mut self.changed) {
-            match self.members.get(&prefix) {
-                Some(members) => {
-                    let bucket = ExpressionBucket::new(&prefix, members.values());
-                    self.made.buckets.insert(&*prefix, Arc::new(bucket));
-                }
-                None => drop(self.made.buckets.remove(prefix.as_str())),
-            }
+        for (prefix, edits) in std::mem::take(&mut self.edits) {
+            let buckets = &mut self.made.buckets;
+            let before = buckets.get(&*prefix).map(|bucket| &**bucket);
+            let bucket = ExpressionBucket::edited(before, prefix.clone(), &edits);
+
+            let count = self.lengths.entry(prefix.len()).or_default();
+            *count = *count + usize::from(bucket.is_some()) - usize::from(before.is_some());
+            match bucket {
+                Some(bucket) => buckets.insert(&*prefix, Arc::new(bucket)),
+                None => buckets.remove(&*prefix),
+            };
         }
         self.lengths.retain(|_, count| *count > 0);
         self.made.lengths = self.lengths.keys().copied().collect();
@@ -401,15 +406,16 @@ impl Expressions {
 
         for bucket in self.buckets_of(query.path) {
             for members in bucket.lists(&host) {
-                for member in members.candidates(query) {
+                members.search(query, |member| {
                     if best_order > Some(&member.order) {
-                        break;
+                        return true;
                     }
-                    if let Some(found) = self.evaluate(member, query, &host, &mut context) {
-                        (best, best_order) = (Some(found), Some(&member.order));
-                        break;
-                    }
-                }
+                    let Some(found) = self.evaluate(member, query, &host, &mut context) else {
+                        return false;
+                    };
+                    (best, best_order) = (Some(found), Some(&member.order));
+                    true
+                });
             }
         }
         best
@@ -418,13 +424,16 @@ impl Expressions {
     /// The numbers of all routes that match.
     pub fn matching(&self, query: &RouterInput<'_>) -> Vec<usize> {
         let (host, _) = host::parts(query.host());
-        let mut context = None;
-        self.buckets_of(query.path)
-            .flat_map(|bucket| bucket.lists(&host))
-            .flat_map(|members| members.candidates(query))
-            .filter_map(|member| self.evaluate(member, query, &host, &mut context))
-            .map(|found| found.route_index)
-            .collect()
+        let (mut context, mut routes) = (None, Vec::new());
+        let buckets = self.buckets_of(query.path);
+        for members in buckets.flat_map(|bucket| bucket.lists(&host)) {
+            members.search(query, |member| {
+                let found = self.evaluate(member, query, &host, &mut context);
+                routes.extend(found.map(|found| found.route_index));
+                false
+            });
+        }
+        routes
     }
 
     /// The longest prefixes come first, as their routes usually have precedence.

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ahash::{AHashMap, AHashSet};
+use ahash::AHashMap;
 use troop_base::flat_map::{FlatMap, Keyed};
 use troop_http::host;
 use troop_model::captures::Captures;
 
 use crate::router::entry::{IndexedRoute, Paths, RoutePriority};
 use crate::router::pattern::HostPattern;
-use crate::router::shortlist::Shortlist;
+use crate::router::route_list::{ListChange, ListedRoute, RouteList};
 use crate::router::{RouteMatch, RouterInput};
 
 /// The index of entries. Cheap to clone.
@@ -61,28 +61,19 @@ const INLINE: usize = 26;
 
 struct BranchRoutes {
     prefix: Box<str>,
-    /// Sorted by priority; never empty.
-    entries: Box<[Arc<IndexedRoute>]>,
-    shortlist: Shortlist,
+    entries: RouteList<IndexedRoute>,
 }
 
 /// The best match so far.
 struct BestMatch<'a> {
     branch: &'a Branch,
-    /// Index of the entry within the branch.
-    at: usize,
+    /// `None` stands for the first entry of a branch, if that matches all requests.
+    entry: Option<&'a IndexedRoute>,
     priority: RoutePriority,
 }
 
-/// Entries to add to and remove from a branch. An entry in both is removed.
-#[derive(Default)]
-struct BranchChange<'a> {
-    added: Vec<&'a Arc<IndexedRoute>>,
-    removed: AHashSet<*const IndexedRoute>,
-}
-
 /// The changes of one host, by path prefix.
-type HostChanges<'a> = AHashMap<&'a str, BranchChange<'a>>;
+type HostChanges<'a> = AHashMap<&'a str, ListChange<'a, IndexedRoute>>;
 
 /// Entries that are added to a host (`true`) or removed from it.
 type HostEdits<'a> = Vec<(&'a Arc<IndexedRoute>, bool)>;
@@ -152,14 +143,13 @@ impl RouteIndex {
             self.look_by_host(query, &mut best);
         }
         let best: BestMatch<'_> = best?;
-        if best.branch.matches_all && best.at == 0 {
+        let Some(entry) = best.entry else {
             return Some(RouteMatch {
                 route_index: best.branch.route_index as usize,
                 prefix: best.branch.prefix(),
                 captures: Captures::default(),
             });
-        }
-        let entry = best.entry();
+        };
         let (prefix, captures) = match entry.captures(query.path) {
             Some((length, captures)) => (Some(length), captures),
             // the search took too many steps
@@ -212,8 +202,8 @@ impl Keyed<str> for Branch {
 }
 
 impl Branch {
-    fn new(prefix: &str, entries: Box<[Arc<IndexedRoute>]>) -> Self {
-        let first = &entries[0];
+    fn new(prefix: &str, entries: RouteList<IndexedRoute>) -> Self {
+        let first = entries.first();
         let mut start = [0; INLINE];
         let length = prefix.len().min(INLINE);
         start[..length].copy_from_slice(&prefix.as_bytes()[..length]);
@@ -225,7 +215,6 @@ impl Branch {
             start,
             more: Arc::new(BranchRoutes {
                 prefix: prefix.into(),
-                shortlist: Shortlist::of(&entries, |entry| entry.requirement()),
                 entries,
             }),
         }
@@ -244,7 +233,8 @@ impl Branch {
 
 impl<'a> BestMatch<'a> {
     fn entry(&self) -> &'a IndexedRoute {
-        &self.branch.more.entries[self.at]
+        self.entry
+            .unwrap_or_else(|| self.branch.more.entries.first())
     }
 
     /// Whether it has precedence over an entry with this priority.
@@ -274,35 +264,35 @@ impl PathIndex {
             };
             if best
                 .as_ref()
-                .is_some_and(|best| best.precedes(branch.priority, || &branch.more.entries[0]))
+                .is_some_and(|best| best.precedes(branch.priority, || branch.more.entries.first()))
             {
                 continue;
             }
             if branch.matches_all {
                 *best = Some(BestMatch {
                     branch,
-                    at: 0,
+                    entry: None,
                     priority: branch.priority,
                 });
                 continue;
             }
-            for at in branch.more.shortlist.candidates(query) {
-                let entry = &branch.more.entries[at];
+            branch.more.entries.search(query, |entry| {
                 if best
                     .as_ref()
                     .is_some_and(|best| best.precedes(entry.priority, || entry))
                 {
-                    break;
+                    return true;
                 }
-                if entry.matches_path(query.path) && entry.matches(query, host) {
+                let is_match = entry.matches_path(query.path) && entry.matches(query, host);
+                if is_match {
                     *best = Some(BestMatch {
                         branch,
-                        at,
+                        entry: Some(entry),
                         priority: entry.priority,
                     });
-                    break;
                 }
-            }
+                is_match
+            });
         }
     }
 
@@ -328,30 +318,16 @@ impl PathIndex {
             add_change(&mut changes, entry, *comes);
         }
         let mut lengths: BTreeMap<usize, usize> = self.lengths.iter().copied().collect();
-        for (prefix, BranchChange { added, removed }) in changes {
-            let before = self
-                .branches
-                .get(prefix)
-                .map_or(&[][..], |branch| &*branch.more.entries);
-            let mut entries: Vec<_> = before
-                .iter()
-                .chain(added)
-                .filter(|entry| !removed.contains(&Arc::as_ptr(entry)))
-                .cloned()
-                .collect();
-            entries.sort_by(|a, b| a.order(b));
+        for (prefix, change) in changes {
+            let before = self.branches.get(prefix).map(|branch| &branch.more.entries);
+            let entries = RouteList::changed(before, change);
+
             let count = lengths.entry(prefix.len()).or_default();
-            match (before.is_empty(), entries.is_empty()) {
-                (true, false) => *count += 1,
-                (false, true) => *count -= 1,
-                _ => {}
-            }
-            if entries.is_empty() {
-                self.branches.remove(prefix);
-            } else {
-                self.branches
-                    .insert(prefix, Branch::new(prefix, entries.into()));
-            }
+            *count = *count + usize::from(entries.is_some()) - usize::from(before.is_some());
+            match entries {
+                Some(entries) => self.branches.insert(prefix, Branch::new(prefix, entries)),
+                None => self.branches.remove(prefix),
+            };
         }
         self.lengths = lengths
             .into_iter()
@@ -365,15 +341,10 @@ impl PathIndex {
 fn add_change<'a>(changes: &mut HostChanges<'a>, entry: &'a Arc<IndexedRoute>, comes: bool) {
     for prefix in entry.prefixes() {
         let change = changes.entry(prefix).or_default();
-        if !comes {
-            change.removed.insert(Arc::as_ptr(entry));
-        } else if !change
-            .added
-            .last()
-            .is_some_and(|last| Arc::ptr_eq(last, entry))
-        {
-            // an entry may have several patterns with the same prefix, or a host twice
-            change.added.push(entry);
+        if comes {
+            change.add(entry);
+        } else {
+            change.remove(entry);
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod normal_form;
 pub mod overlap;
 pub mod pattern;
 pub mod precedence;
+mod route_list;
 pub mod shortlist;
 mod streams;
 pub mod upstream_path;

@@ -13,6 +13,7 @@ use crate::router::RouterFlavor;
 use crate::router::entry::{IndexedRoute, expand};
 use crate::router::expressions::RouteOrder;
 use crate::router::pattern::HostPattern;
+use crate::router::route_list::ListedRoute;
 
 /// What decides between a route and others with the same priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

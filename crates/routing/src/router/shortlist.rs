@@ -251,7 +251,7 @@ impl FeatureIndex {
 
 impl TextIndex {
     fn new(texts: &[&str], routes: Vec<Vec<usize>>) -> Option<Self> {
-        // Each change of a route builds this again, which is quickest without a DFA.
+        // Changes of routes build this again, which is quickest without a DFA.
         let texts = AhoCorasick::builder()
             .kind(Some(AhoCorasickKind::ContiguousNFA))
             .ascii_case_insensitive(true)

@@ -84,6 +84,43 @@ fn the_route_is_the_one_that_trying_each_would_find() {
 }
 
 #[test]
+fn a_router_that_was_changed_many_times_finds_the_same_routes_as_a_new_one() {
+    for seed in 0..4 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let flavor = [RouterFlavor::default(), RouterFlavor::Expressions][seed as usize % 2];
+        let (mut builder, mut routes) = (RouterBuilder::new(flavor), vec![None; 80]);
+        for step in 0..300 {
+            // The list grows beyond the length that is always rebuilt, and shrinks again.
+            let chance_to_exist = if step < 200 { 0.8 } else { 0.05 };
+            for _ in 0..random.random_range(1..4) {
+                let (at, tenant) = (random.random_range(0..80), random.random_range(0..12));
+                let priority = random.random_range(0..5) * 80 + at;
+                let fields = fields(flavor, priority, "/a", &format!("t{tenant}"));
+                routes[at] = (random.random_bool(chance_to_exist))
+                    .then(|| (route("r", fields), priority, tenant));
+                builder.set(at, routes[at].as_ref().map(|(route, ..)| &**route));
+            }
+
+            let router = builder.router();
+            for sent in 0..12 {
+                let mut headers = Headers::new();
+                headers.append("X-Tenant", format!("t{sent}"));
+                let matching = routes.iter().enumerate().filter_map(|(at, route)| {
+                    let (_, priority, tenant) = route.as_ref()?;
+                    (*tenant == sent).then_some((priority, at))
+                });
+                let found = router.find(&query("/a", &headers));
+                assert_eq!(
+                    found.map(|found| found.route_index),
+                    matching.max().map(|(_, at)| at),
+                    "seed {seed}, step {step}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn a_request_only_tries_the_routes_whose_rarest_feature_it_has() {
     let numbers = Vec::from_iter(0..1_000);
     let shortlist = Shortlist::of(&numbers, |number| match number {
