@@ -1,25 +1,23 @@
 //! How a change affects who can call what: compares the access model before and after it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use troop_catalog::history::ChangedRow;
 use troop_catalog::{Catalog, Row};
 use troop_model::{ConsumerGroupConsumer, PluginRow, Service};
 use troop_plugin::ConfigView;
+use troop_plugin::entities::ENTITIES;
 use troop_plugin::registry::plugin;
-use troop_routing::router::{Router, RouterBuilder, RouterFlavor, RouterInput};
+use troop_routing::router::RouterFlavor;
 use uuid::Uuid;
 
 use crate::analysis::access_model::{
     AccessModel, consumer_of, may_admit_more, restriction, service_of,
 };
+use crate::analysis::moved_requests::moved_requests;
 use crate::analysis::plugin_scope::scope_of;
-use crate::analysis::sample_requests::{COMMON_METHODS, examples};
 use crate::plan::{PlannedPlugin, PluginPlan};
-
-/// How many sample requests of changed routes are also tried with the paths of the others.
-const MAX_MIXED: usize = 16;
 
 /// What a change means for clients.
 #[derive(Default)]
@@ -51,10 +49,24 @@ impl<'a> AccessChange<'a> {
         rows: &[ChangedRow],
         flavor: RouterFlavor,
     ) -> Self {
-        let (old, new) = (AccessModel::of(before), AccessModel::of(after));
+        let moved = moved_requests(before, after, flavor);
+        let touched = touched_routes(before, after);
+
+        // The models only need the plugins of the routes that are compared.
+        let of_moves: HashSet<Uuid> = moved.iter().flatten().map(|route| route.id).collect();
+        let is_touched = |route: &Uuid| touched.as_ref().is_none_or(|ids| ids.contains(route));
+        let is_needed = |row: &&Arc<Row>| {
+            let route = row.typed::<PluginRow>().and_then(|plugin| plugin.route);
+            route.is_none_or(|route| is_touched(&route.id) || of_moves.contains(&route.id))
+        };
+        let [old, new] = [before, after]
+            .map(|catalog| AccessModel::with(catalog, catalog.rows("plugins").filter(is_needed)));
+
+        let bypassed = (moved.into_iter())
+            .filter(|[from, to]| new.guards(to).are_weaker_than(&old.guards(from)));
         let mut change = Self {
             lifted: lifted_restrictions(rows),
-            bypassed: bypassed(&old, &new, flavor),
+            bypassed: bypassed.collect(),
             ..Self::default()
         };
         for former in rows.iter().filter_map(|row| row.before.as_deref()) {
@@ -63,7 +75,7 @@ impl<'a> AccessChange<'a> {
             change.unbanned.extend(lost);
         }
         let mut clients = ClientComparison::new(&old, &new, affected_clients(&old, &new));
-        for route in after.rows("routes") {
+        for route in after.rows("routes").filter(|route| is_touched(&route.id)) {
             let Some(former) = before.get("routes", &route.id) else {
                 if new.guards(route).access.is_public {
                     change.created_public.push(route);
@@ -87,6 +99,34 @@ impl<'a> AccessChange<'a> {
         }
         change
     }
+}
+
+/// The only routes whose guards may differ. It is `None` if the change may affect any route.
+fn touched_routes(before: &Catalog, after: &Catalog) -> Option<HashSet<Uuid>> {
+    let is_local = |entity| matches!(entity, "routes" | "services" | "plugins");
+    let mut entities = ENTITIES.iter().map(|entity| entity.name);
+    if !entities.all(|entity| is_local(entity) || after.changes(before, entity).is_empty()) {
+        return None;
+    }
+
+    let changed = |entity| after.changes(before, entity).into_iter().map(|(id, _)| id);
+    let mut routes: HashSet<Uuid> = changed("routes").collect();
+    let mut services: HashSet<Uuid> = changed("services").collect();
+    let versions = changed("plugins")
+        .flat_map(|id| [before, after].map(|catalog| catalog.get("plugins", &id)));
+    for plugin in versions.flatten() {
+        match scope_of(&*plugin.typed()?) {
+            [Some(route), _, None, None] => routes.insert(route),
+            [None, Some(service), None, None] => services.insert(service),
+            _ => return None,
+        };
+    }
+
+    let of_services = services
+        .into_iter()
+        .flat_map(|id| after.children("routes", "service", id));
+    routes.extend(of_services.map(|route| route.id));
+    Some(routes)
 }
 
 /// A restriction that a route or consumer no longer has, or not in the same form.
@@ -327,138 +367,7 @@ impl<'a> ClientComparison<'a> {
     }
 }
 
-/// Routes the sample requests of all services with changed routes, before and after the change.
-fn bypassed<'a>(
-    old: &AccessModel<'a>,
-    new: &AccessModel<'a>,
-    flavor: RouterFlavor,
-) -> Vec<[&'a Arc<Row>; 2]> {
-    let (before, after) = (old.catalog, new.catalog);
-    let changed = |own, other| changed_routes(own, other).map(move |route| server_of(route, own));
-    let servers = BTreeSet::from_iter(changed(before, after).chain(changed(after, before)));
-    let ids = BTreeSet::from_iter(changed_routes(after, before).map(|route| service_of(route)));
-    let affected = Vec::from_iter(before.rows("routes").filter(|route| {
-        ids.contains(&service_of(route)) || servers.contains(&server_of(route, before))
-    }));
-    if !affected.iter().any(|route| old.guards(route).has_any()) {
-        return Vec::new();
-    }
-    let routers = [before, after].map(|own| CatalogRouter::of(own.rows("routes"), own, flavor));
-    let of_changes = [(before, after), (after, before)]
-        .map(|(own, other)| CatalogRouter::of(changed_routes(own, other), own, flavor));
-    let mut moved = BTreeMap::new();
-    let samples = |route: &Arc<Row>| {
-        route
-            .typed()
-            .and_then(|route| examples(&route))
-            .unwrap_or_default()
-    };
-    let mut compare = |mut request: RouterInput<'_>| {
-        for method in COMMON_METHODS {
-            request.method = method;
-
-            // Only a request that a changed route matches, before or after, can move.
-            if of_changes
-                .iter()
-                .any(|it| it.router.find(&request).is_some())
-                && let [Some(from), Some(to)] =
-                    routers.each_ref().map(|router| router.find(&request))
-                && from.id != to.id
-            {
-                moved.insert((from.id, to.id), [from, to]);
-            }
-        }
-    };
-    let added = || changed_routes(after, before).flat_map(samples);
-    added().for_each(|sample| compare(RouterInput::of(&sample.exchange)));
-    let mixed = Vec::from_iter(added().take(MAX_MIXED));
-    for present in affected.into_iter().flat_map(samples) {
-        compare(RouterInput::of(&present.exchange));
-        // hosts and headers can count more than a longer path
-        for sample in &mixed {
-            compare(RouterInput {
-                path: &present.exchange.path,
-                ..RouterInput::of(&sample.exchange)
-            });
-        }
-    }
-    let weakened = moved.into_values().filter(|[from, to]| {
-        // a route without a service only exists to stop requests
-        let is_same_service = service_of(from).is_none_or(|own| {
-            service_of(to) == Some(own) || overlap(url_of(from, before), url_of(to, after))
-        });
-        is_same_service && new.guards(to).are_weaker_than(&old.guards(from))
-    });
-    weakened.collect()
-}
-
-/// The routes that are missing or different in the other configuration, or whose service is
-/// disabled in only one.
-fn changed_routes<'a>(own: &'a Catalog, other: &'a Catalog) -> impl Iterator<Item = &'a Arc<Row>> {
-    own.rows("routes").filter(|row| {
-        let same = other.get("routes", &row.id);
-        same.is_none_or(|same| !Arc::ptr_eq(row, same))
-            || is_enabled(row, own) != is_enabled(row, other)
-    })
-}
-
 pub(super) fn is_enabled(route: &Row, catalog: &Catalog) -> bool {
     let service = service_of(route).and_then(|id| catalog.get("services", &id)?.typed::<Service>());
     service.is_none_or(|service| service.enabled)
-}
-
-/// The `host:port` and the path of a service, which ends with a slash.
-type ServiceUrl = (String, String);
-
-/// Whether two services reach the same resources, such as `/` and `/admin` on one server.
-fn overlap(first: Option<ServiceUrl>, second: Option<ServiceUrl>) -> bool {
-    first
-        .zip(second)
-        .is_some_and(|((server, path), (other_server, other_path))| {
-            server == other_server
-                && (path.starts_with(&other_path) || other_path.starts_with(&path))
-        })
-}
-
-fn server_of(route: &Row, catalog: &Catalog) -> Option<String> {
-    url_of(route, catalog).map(|(server, _)| server)
-}
-
-fn url_of(route: &Row, catalog: &Catalog) -> Option<ServiceUrl> {
-    let service = catalog
-        .get("services", &service_of(route)?)?
-        .typed::<Service>()?;
-    let path = service.path.as_deref().unwrap_or("/");
-    let server = format!("{}:{}", &*service.host, service.port);
-    Some((server, format!("{}/", path.trim_end_matches('/'))))
-}
-
-/// Routes requests with a configuration that isn't in effect.
-struct CatalogRouter<'a> {
-    router: Router,
-    routes: Vec<&'a Arc<Row>>,
-}
-
-impl<'a> CatalogRouter<'a> {
-    fn of(
-        routes: impl Iterator<Item = &'a Arc<Row>>,
-        catalog: &Catalog,
-        flavor: RouterFlavor,
-    ) -> Self {
-        let routes = Vec::from_iter(routes.filter(|route| is_enabled(route, catalog)));
-        let mut builder = RouterBuilder::new(flavor);
-        for (index, route) in routes.iter().enumerate() {
-            builder.set(index, route.typed().as_deref());
-        }
-        Self {
-            router: builder.router(),
-            routes,
-        }
-    }
-
-    fn find(&self, request: &RouterInput<'_>) -> Option<&'a Arc<Row>> {
-        self.routes
-            .get(self.router.find(request)?.route_index)
-            .copied()
-    }
 }

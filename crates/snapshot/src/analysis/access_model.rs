@@ -177,10 +177,6 @@ pub(super) struct RouteGuards {
 }
 
 impl RouteGuards {
-    pub fn has_any(&self) -> bool {
-        !self.access.is_public || !self.restrictions.is_empty()
-    }
-
     /// Whether a plugin authenticates clients, and those without a credential are rejected.
     pub fn needs_credential(&self) -> bool {
         !self.access.is_public && !self.preflight_checks.is_empty()

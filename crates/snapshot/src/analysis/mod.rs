@@ -5,6 +5,7 @@ pub mod access_model;
 pub mod effective;
 pub mod ended_releases;
 pub mod explain;
+mod moved_requests;
 pub mod open_splits;
 mod plugin_routes;
 pub mod plugin_scope;
