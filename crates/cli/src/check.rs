@@ -111,7 +111,7 @@ fn print_valid(settings: &Settings, warnings: usize) {
 pub(super) fn configuration_problems(settings: &Settings) -> ConfigurationProblems {
     node::check::configuration::problems(settings, || {
         let node = NodeConnection::Local(Box::new(settings.clone()));
-        let rows = running_rows::exported(&node, false, &|_| ());
+        let rows = running_rows::exported(&node, false, None, &|_| ());
         let (rows, _) = rows.map_err(|error| format!("cannot read the configuration: {error}"))?;
         Ok(rows)
     })

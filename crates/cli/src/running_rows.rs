@@ -5,6 +5,7 @@ use std::sync::Arc;
 use schema::{EntitySchema, EntityType, Object};
 use serde_json::{Value, json};
 use troop_admin_core::access::roles::BuiltInRole;
+use troop_admin_core::page::escape;
 use troop_catalog::{Row, is_access_control, row};
 use troop_model::{
     BUILT_IN_ROLES, ConsumerGroupConsumer, RbacRole, RbacRoleEndpoint, RbacRoleEntity,
@@ -24,7 +25,7 @@ pub fn all(connection: &NodeConnection) -> anyhow::Result<Vec<Arc<Row>>> {
     let mut rows = Vec::new();
     let entities = ENTITIES.iter().filter(|entity| entity.admin_api);
     for entity in entities {
-        rows.extend(of_entity(connection, entity)?);
+        rows.extend(of_entity(connection, entity, None)?);
     }
     // permissions are only available below their role
     for role in listed(connection, "/rbac/roles")? {
@@ -52,10 +53,12 @@ pub fn all(connection: &NodeConnection) -> anyhow::Result<Vec<Arc<Row>>> {
 
 /// The rows that files contain, and if `issued` is true, also tokens and the like; and the entities
 /// that the user may not read. `read` is called with the number of rows so far. Other versions and
-/// Kong itself may not have all entities.
+/// Kong itself may not have all entities. A `tag` leaves out the rows that lack it, of the
+/// entities that have tags.
 pub fn exported(
     connection: &NodeConnection,
     issued: bool,
+    tag: Option<&str>,
     read: &dyn Fn(usize),
 ) -> anyhow::Result<(Vec<Arc<Row>>, Vec<&'static str>)> {
     let (mut rows, mut forbidden) = (Vec::new(), Vec::new());
@@ -68,16 +71,27 @@ pub fn exported(
             false => Some(format!("/{}", entity.path())),
         };
         if is_available(connection, entity, path, &mut forbidden)? {
-            rows.extend(of_entity(connection, entity)?);
+            rows.extend(of_entity(connection, entity, tag)?);
             read(rows.len());
         }
     }
     let entity = ConsumerGroupConsumer::entity();
-    let path = first_nested(&rows, "consumer_groups", "consumers");
+    // With a tag, a consumer may be in a group that wasn't read.
+    let path = match tag {
+        None => first_nested(&rows, "consumer_groups", "consumers"),
+        Some(_) => first_nested(&rows, "consumers", "consumer_groups"),
+    };
     if is_available(connection, entity, path, &mut forbidden)? {
         rows.extend(memberships(connection)?);
     }
     Ok((rows, forbidden))
+}
+
+/// The IDs of all rows with a tag.
+pub fn tagged_ids(connection: &NodeConnection, tag: &str) -> anyhow::Result<Vec<Uuid>> {
+    let lines = listed(connection, &format!("/tags/{}", escape(tag)))?;
+    let id = |mut line: Object| line.remove("entity_id").unwrap_or_default();
+    Ok(serde_json::from_value(lines.into_iter().map(id).collect())?)
 }
 
 /// The path of a list below the first row of `parent`, if there is one.
@@ -110,13 +124,16 @@ fn is_available(
 fn of_entity(
     connection: &NodeConnection,
     entity: &'static EntitySchema,
+    tag: Option<&str>,
 ) -> anyhow::Result<Vec<Arc<Row>>> {
+    let tag = tag.filter(|_| entity.record.get("tags").is_some());
+    let query = tag.map_or_else(String::new, |tag| format!("?tags={}", escape(tag)));
     if entity.name != Target::entity().name {
-        return rows_at(connection, entity, &format!("/{}", entity.path()));
+        return rows_at(connection, entity, &format!("/{}{query}", entity.path()));
     }
     // targets are only available below their upstreams
     let mut rows = Vec::new();
-    for upstream in listed(connection, "/upstreams")? {
+    for upstream in listed(connection, &format!("/upstreams{query}"))? {
         let id = upstream
             .get("id")
             .and_then(Value::as_str)
@@ -187,7 +204,8 @@ fn rows_at(
 /// Reads all pages of a collection.
 fn listed(connection: &NodeConnection, path: &str) -> anyhow::Result<Vec<Object>> {
     let mut rows = Vec::new();
-    let mut next = Some(format!("{path}?size={PAGE}"));
+    let separator = if path.contains('?') { '&' } else { '?' };
+    let mut next = Some(format!("{path}{separator}size={PAGE}"));
     while let Some(at) = next {
         let mut page = connection
             .call("GET", &at, "")?

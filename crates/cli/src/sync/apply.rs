@@ -110,6 +110,20 @@ pub fn differences(
     Ok(None)
 }
 
+/// The node's response to a dry run of the changes, if it accepts them.
+pub fn dry_run(
+    found: &[RowDifference],
+    file: &StateFile,
+    state: &ConfiguredNode,
+    options: ApplyOptions,
+) -> Option<Value> {
+    let requests = requests(found, file, &state.catalog, state.router_flavor, false);
+    let separator = if options.query().is_empty() { '?' } else { '&' };
+    let path = format!("/batch{}{separator}dry_run=1", options.query());
+    let response = state.connection.call("POST", &path, &batch_body(&requests));
+    response.ok()?.json("POST /batch").ok()
+}
+
 /// The approximate size of a batch, in bytes.
 fn size(batch: &RequestBatch) -> usize {
     let requests = batch.iter().map(|(_, request)| request);

@@ -75,6 +75,10 @@ impl StateDocument {
         Ok(document)
     }
 
+    pub fn select_tags(&self) -> &[String] {
+        &self.deck.select_tags
+    }
+
     pub fn print_findings(&self) {
         for Finding {
             entity, problem, ..

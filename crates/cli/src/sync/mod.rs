@@ -11,6 +11,7 @@ mod progress;
 mod report;
 mod requests;
 mod route_order;
+mod tagged;
 mod variables;
 mod warnings;
 
@@ -45,6 +46,7 @@ use files::StateFile;
 pub use options::{ApplyOptions, DumpCommand, SyncOptions};
 use progress::Progress;
 use report::SyncReport;
+use tagged::TaggedComparison;
 
 /// The exit code if there are differences, as of `deck gateway diff --non-zero-exit-code`.
 const DIFFERENT: u8 = 2;
@@ -81,6 +83,14 @@ pub struct ConfiguredNode {
     pub has_hidden_secrets: bool,
 }
 
+/// What a sync is going to change.
+struct SyncPlan {
+    state: ConfiguredNode,
+    file: StateFile,
+    found: Vec<RowDifference>,
+    report: SyncReport,
+}
+
 impl ConfiguredNode {
     pub fn read(node: &NodeAccess, name: Program) -> anyhow::Result<Self> {
         Self::read_for(node, name, false)
@@ -89,6 +99,28 @@ impl ConfiguredNode {
     fn read_for(node: &NodeAccess, name: Program, will_change: bool) -> anyhow::Result<Self> {
         let connection = NodeConnection::open(node, name)?;
         let root = connection.call("GET", "/", "")?.json("GET /")?;
+        Self::read_rows(node, connection, &root, will_change, None)
+    }
+
+    /// Only reads the entities with a tag. That is useless for Kong, which has no dry runs, and
+    /// without a database, where a sync replaces everything.
+    fn read_tagged(node: &NodeAccess, name: Program, tag: &str) -> anyhow::Result<Option<Self>> {
+        let connection = NodeConnection::open(node, name)?;
+        let root = connection.call("GET", "/", "")?.json("GET /")?;
+        if !root["troop_version"].is_string() || root["configuration"]["database"] == "off" {
+            return Ok(None);
+        }
+        Self::read_rows(node, connection, &root, true, Some(tag)).map(Some)
+    }
+
+    /// `root` is the node's response to `GET /`.
+    fn read_rows(
+        node: &NodeAccess,
+        connection: NodeConnection,
+        root: &serde_json::Value,
+        will_change: bool,
+        with_tag: Option<&str>,
+    ) -> anyhow::Result<Self> {
         let configuration = &root["configuration"];
         let mut settings = running_settings(&node.location)?;
         if matches!(connection, NodeConnection::Local(_)) {
@@ -118,7 +150,7 @@ impl ConfiguredNode {
         {
             schemas.without_plugins.extend(names);
         }
-        let only_on_node = add_from_node(&mut schemas, &connection, &root)?;
+        let only_on_node = add_from_node(&mut schemas, &connection, root)?;
         let dbless = configuration["database"] == "off";
         let is_troop = root["troop_version"].is_string();
         let mut outdated = is_troop.then(|| connection.outdated()).flatten();
@@ -140,7 +172,8 @@ impl ConfiguredNode {
         let mut attempt = 1;
         let (rows, forbidden) = loop {
             // a new configuration replaces everything there, so it must contain what it should keep
-            let read = running_rows::exported(&connection, dbless, &|count| progress.set(count));
+            let on_progress = |count| progress.set(count);
+            let read = running_rows::exported(&connection, dbless, with_tag, &on_progress);
             if read.is_ok() || attempt == MAX_ATTEMPTS || !is_outdated(&connection, tag.as_deref())
             {
                 break read?;
@@ -164,7 +197,7 @@ impl ConfiguredNode {
             lua_modules: (configuration["untrusted_lua"] == "sandbox")
                 .then(|| serde_json::from_value(modules).unwrap_or_default()),
             dbless,
-            salt: id_salt(&root),
+            salt: id_salt(root),
             tag,
             declared: declared.map(|(setting, value)| match setting {
                 "declarative_config" => value.to_owned(),
@@ -172,7 +205,7 @@ impl ConfiguredNode {
             }),
             has_batch: is_troop,
             router_flavor,
-            schemas: accepting_kept(&schemas, &catalog, &root),
+            schemas: accepting_kept(&schemas, &catalog, root),
             only_on_node,
             catalog,
             forbidden,
@@ -355,12 +388,31 @@ pub fn sync(
     name: Program,
 ) -> CommandResult {
     let read = || ConfiguredNode::read_for(&options.node, name, !dry_run);
-    let mut state = read()?;
     let document = StateDocument::read(&options.files(), options)?;
-    let mut attempt = 1;
-    let report = loop {
+    let compare_tagged = || TaggedComparison::of(&document, options, name);
+    let plan_with = |mut state: ConfiguredNode| {
         let (file, found) = state.compare_or_reread(&document, options, name)?;
-        let report = state.report(&found, &file);
+        anyhow::Ok(SyncPlan {
+            report: state.report(&found, &file),
+            state,
+            file,
+            found,
+        })
+    };
+
+    let tagged = if dry_run { None } else { compare_tagged()? };
+    let mut plan = match tagged.and_then(|compared| compared.plan(how)) {
+        Some(plan) => plan,
+        None => plan_with(read()?)?,
+    };
+    let mut attempt = 1;
+    let (state, report) = loop {
+        let SyncPlan {
+            mut state,
+            file,
+            found,
+            report,
+        } = plan;
         // JSON is only printed at the end, when it is known which changes were made.
         if !options.json {
             report.print_text();
@@ -375,7 +427,7 @@ pub fn sync(
         }
         if !state.dbless {
             let Some(reason) = apply::differences(&found, &file, &state, how)? else {
-                break report;
+                break (state, report);
             };
             // the node may have rejected them because of a change since it was read
             match read() {
@@ -383,7 +435,7 @@ pub fn sync(
                 _ => return fail(format!("nothing was changed: {reason}")),
             }
         } else if apply::replace(&file, &state, how)? {
-            break report;
+            break (state, report);
         } else if attempt < MAX_ATTEMPTS {
             state = read()?;
         } else {
@@ -393,18 +445,23 @@ pub fn sync(
             );
         }
         print_error("Somebody else has just changed the configuration; comparing again.");
+        plan = plan_with(state)?;
         attempt += 1;
     };
 
     // the node may understand a value differently, or somebody else may have changed it
-    let mut after = ConfiguredNode::read_for(&options.node, name, state.tag.is_some())?;
-    let (file, remaining) = after.compare_or_reread(&document, options, name)?;
-    if !remaining.is_empty() {
-        print_error("The changes were made, but these differences remain:");
-        for change in after.changes(&remaining, &file) {
-            print_error(&report::text_of(&change));
+    if !matches!(compare_tagged(), Ok(Some(compared)) if compared.found.is_empty()) {
+        let mut after = ConfiguredNode::read_for(&options.node, name, state.tag.is_some())?;
+        let (file, remaining) = after.compare_or_reread(&document, options, name)?;
+        if !remaining.is_empty() {
+            print_error("The changes were made, but these differences remain:");
+            for change in after.changes(&remaining, &file) {
+                print_error(&report::text_of(&change));
+            }
+            return fail(
+                "not in sync: somebody else may have changed the configuration; sync again",
+            );
         }
-        return fail("not in sync: somebody else may have changed the configuration; sync again");
     }
     match options.json {
         true => report.print_json(true),
