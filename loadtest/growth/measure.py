@@ -13,9 +13,12 @@ from .scenario import FACTOR, Row, Scenario
 
 # A sample repeats a short operation for this long.
 SAMPLE_SECONDS = 0.015
-# A row gets no further samples after this time.
+# A row that has its minimum of samples gets no further ones after this time.
 ROW_SECONDS = 0.6
-MAX_SAMPLES = 7
+MIN_SAMPLES = 3
+MAX_SAMPLES = 15
+# The calls of a one-off operation are divided into this many turns.
+TURNS = 20
 
 
 @dataclass(frozen=True)
@@ -60,16 +63,39 @@ class Meter:
         cpu_before, end = self.node.cpu_seconds(), time.monotonic() + SAMPLE_SECONDS
         self.row.operation()
         count = 1
-        while not self.row.is_one_off and time.monotonic() < end:
+        while time.monotonic() < end:
             self.row.operation()
             count += 1
         self.samples.append((self.node.cpu_seconds() - cpu_before) / count)
+
+    def take_turn(self, turn: int) -> None:
+        """Makes a part of a one-off operation's calls."""
+        cpu_before = self.node.cpu_seconds()
+        for _ in range(turn, self.row.calls, TURNS):
+            self.row.operation()
+        self.samples = [sum(self.samples) + self.node.cpu_seconds() - cpu_before]
 
     def cost(self) -> Cost:
         # After a restart, all memory of the new process counts.
         pid = self.node.process.pid
         risen = max(0, processes.peak_bytes(pid) - self.bytes_before.get(pid, 0))
         return Cost(statistics.median(self.samples), risen + self.node.command_peak_bytes)
+
+
+def take_turns(*meters: Meter) -> None:
+    """Measures a row on all nodes alternately, as the machine's speed varies over time."""
+    if meters[0].row.is_one_off:
+        for turn in range(min(TURNS, max(meter.row.calls for meter in meters))):
+            for meter in meters:
+                meter.take_turn(turn)
+        return
+
+    end = time.monotonic() + ROW_SECONDS
+    for number in range(1, MAX_SAMPLES + 1):
+        for meter in meters:
+            meter.add_sample()
+        if number >= MIN_SAMPLES and time.monotonic() > end:
+            break
 
 
 def measure(program: Path, scenario: Scenario, selected: re.Pattern[str]) -> Iterator[Result]:
@@ -80,14 +106,7 @@ def measure(program: Path, scenario: Scenario, selected: re.Pattern[str]) -> Ite
             if not is_selected and not row.is_one_off:
                 continue
 
-            # The nodes take turns, as the machine's speed varies over time.
             usual, large = Meter(usual_node, row), Meter(large_node, large_row)
-            end = time.monotonic() + ROW_SECONDS
-            for _ in range(1 if row.is_one_off else MAX_SAMPLES):
-                usual.add_sample()
-                large.add_sample()
-                if time.monotonic() > end:
-                    break
-
+            take_turns(usual, large)
             if is_selected:
                 yield Result(scenario, row.name, row.max_growth, usual.cost(), large.cost())

@@ -21,11 +21,8 @@ class Row:
     operation: Callable[[], object]
     # Such an operation can't be repeated, and later rows may depend on it, so it always runs once.
     is_one_off: bool = False
-
-
-def repeat(operation: Callable[[], object], count: int) -> None:
-    for _ in range(count):
-        operation()
+    # A one-off operation can consist of this many calls. The nodes then take turns within it.
+    calls: int = 1
 
 
 @dataclass(frozen=True)

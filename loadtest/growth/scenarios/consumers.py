@@ -1,12 +1,14 @@
 """Many consumers: their lists, plans, quotas and bills."""
 
+import math
 from collections.abc import Iterator
 from functools import partial
+from itertools import islice
 
 from ..client import require
 from ..entities import KEY_AUTH, consumer, in_random_order, key_of, plugin, service_with, word
-from ..node import Node
-from ..scenario import CONSTANT, LINEAR, Row, Scenario, repeat
+from ..node import BATCH_SIZE, Node
+from ..scenario import CONSTANT, LINEAR, Row, Scenario
 from ..services import http_service
 
 
@@ -14,7 +16,10 @@ def consumer_lists(node: Node, count: int) -> Iterator[Row]:
     admin, name = node.admin, word(7)
     bodies = ({"username": word(number), "tags": [f"region-{number % 4}"]} for number in range(count))
 
-    yield Row("Create all through `/batch`", LINEAR, partial(node.create_all, "/consumers", bodies), is_one_off=True)
+    def create_batch() -> None:
+        node.create_all("/consumers", islice(bodies, BATCH_SIZE))
+
+    yield Row("Create all through `/batch`", LINEAR, create_batch, is_one_off=True, calls=math.ceil(count / BATCH_SIZE))
     yield Row("The first page", CONSTANT, partial(admin.get, "/consumers", "username"))
     yield Row("The first sorted page", LINEAR, partial(admin.get, "/consumers?sort=username", "username"))
     yield Row("All pages", LINEAR, partial(admin.read_all_pages, "/consumers", count))
@@ -56,7 +61,7 @@ def plans(node: Node, count: int) -> Iterator[Row]:
         admin.call("POST", f"/consumers/{name}/consumer_groups", {"group": "plan-0"})
         admin.call("DELETE", f"/consumers/{name}/consumer_groups/plan-0")
 
-    yield Row("The first request of each consumer", LINEAR, partial(repeat, request, count), is_one_off=True)
+    yield Row("The first request of each consumer", LINEAR, request, is_one_off=True, calls=count)
     yield Row("A request with a quota and `usage`", CONSTANT, request)
     yield Row("`usage-page`", CONSTANT, lambda: node.proxy.get("/my/usage", '"remaining"', key_of(next(numbers))))
     yield Row("A consumer's quotas", CONSTANT, partial(admin.get, f"/consumers/{name}/quotas", '"api"'))

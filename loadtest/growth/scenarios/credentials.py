@@ -5,12 +5,11 @@ import hmac
 import json
 import subprocess
 from collections.abc import Iterator
-from functools import partial
 
 from ..client import Json
 from ..entities import KEY_AUTH, consumer, in_random_order, key_of, plugin, service_with, word
 from ..node import Node
-from ..scenario import CONSTANT, Row, Scenario, repeat
+from ..scenario import CONSTANT, Row, Scenario
 from ..services import http_service, json_reply
 
 SECRET = "0123456789abcdef0123456789abcdef"
@@ -69,7 +68,7 @@ def many_tokens(node: Node, count: int) -> Iterator[Row]:
         return str(node.proxy.call("POST", "/api/oauth2/token", grant, headers={"X-Forwarded-Proto": "https"}).json()["access_token"])
 
     # A node only checks the number of a client's tokens for every hundredth one.
-    yield Row("100 new tokens for their client", CONSTANT, partial(repeat, new_token, 100))
+    yield Row("100 new tokens for their client", CONSTANT, lambda: [new_token() for _ in range(100)])
     authorization = {"Authorization": f"Bearer {new_token()}"}
     yield Row("A request with a token", CONSTANT, lambda: node.proxy.get("/api", "anna", authorization))
 

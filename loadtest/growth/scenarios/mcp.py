@@ -79,7 +79,7 @@ def passthrough(name: str, url: str, tools: list[Json]) -> Json:
 def many_sessions(node: Node, count: int) -> Iterator[Row]:
     load_listener(node, [mcp_server(node, 1_000)])
     sessions: list[Session] = []
-    yield Row("Start all, with 1,000 tools", LINEAR, lambda: sessions.extend(Session(node) for _ in range(count)), is_one_off=True)
+    yield Row("Start all, with 1,000 tools", LINEAR, lambda: sessions.append(Session(node)), is_one_off=True, calls=count)
 
     in_turn = cycle(sessions)
     yield Row("A call", CONSTANT, lambda: next(in_turn).call(f"s0_{word(7)}"))

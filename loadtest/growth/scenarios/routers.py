@@ -1,6 +1,7 @@
 """Requests and changes among many routes that only differ in one way, in each router flavor."""
 
 import json
+import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -8,7 +9,7 @@ from functools import partial
 from ..client import Json, require
 from ..entities import in_random_order, plugin, word
 from ..node import Node
-from ..scenario import CONSTANT, LINEAR, Row, Scenario, repeat
+from ..scenario import CONSTANT, LINEAR, Row, Scenario
 
 FLAVORS = ("traditional", "traditional_compatible", "expressions")
 
@@ -78,10 +79,18 @@ def among_routes(kind: RouteKind, fields: Json, node: Node, count: int) -> Itera
     def any_request() -> None:
         request(next(numbers))
 
-    yield Row("The first request to each route", LINEAR, partial(repeat, any_request, count), is_one_off=True)
+    yield Row("The first request to each route", LINEAR, any_request, is_one_off=True, calls=count)
     yield Row("A request", CONSTANT, any_request)
     yield Row("A request without a route", CONSTANT, partial(request, count))
     yield Row("Create and delete a route", CONSTANT, partial(node.create_and_delete, "/services/api/routes", route(count)))
+
+    def change_fifty() -> None:
+        for _ in range(50):
+            number = next(numbers)
+            node.admin.call("PATCH", f"/routes/{word(number)}", {"tags": [uuid.uuid4().hex]})
+
+    # The router merges its lists after at most this many changes, so each sample includes that.
+    yield Row("Change 50 routes, one at a time", CONSTANT, change_fifty)
 
 
 def scenarios() -> Iterator[Scenario]:
