@@ -30,7 +30,4 @@ pub mod worker_cache;
 
 pub use schema::json_value;
 
-/// A request has this in [`Exchange::shared`](troop_plugin::Exchange::shared) if its response is
-/// from a cache.
-#[derive(Default)]
-pub struct CacheHit;
+pub use troop_plugin::exchange::hooks::CacheHit;

@@ -113,6 +113,11 @@ impl FilterObservers {
 #[derive(Default)]
 pub struct FiltersCacheHits(pub Vec<uuid::Uuid>);
 
+/// A request has this in [`Exchange::shared`](super::Exchange::shared) if its response is
+/// from a cache.
+#[derive(Default)]
+pub struct CacheHit;
+
 /// What [`Deadlines`] put in the place of timeouts. It is the longest that a service can have.
 pub const NO_TIMEOUT: Duration = Duration::from_millis(2_147_483_646);
 

@@ -11,9 +11,10 @@ use troop_http::directives::GzipCondition;
 use troop_http::hop_by_hop::connection_options;
 use troop_http::{Body, Headers};
 use troop_plugin::Exchange;
+use troop_plugin::exchange::hooks::CacheHit;
 
-use crate::engine::GzipOptions;
 use crate::engine::response_headers::{is_live_stream, media_type};
+use crate::engine::{GzipOptions, compressed_hits};
 
 /// The encoder of a streamed response. Kept in [`Exchange::shared`].
 #[derive(Default)]
@@ -45,10 +46,16 @@ pub(super) fn start(x: &mut Exchange, options: &GzipOptions, sends_body: bool) {
         x.response.body = Body::Empty;
         return;
     }
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::new(options.level));
+
+    let encoder = || GzEncoder::new(Vec::new(), Compression::new(options.level));
+    let is_cached = x.find_shared::<CacheHit>().is_some();
     match &mut x.response.body {
-        Body::Bytes(bytes) => *bytes = encode(&mut encoder, bytes, true),
-        _ => x.shared::<StreamEncoder>().0 = Some(encoder),
+        Body::Bytes(bytes) if is_cached => {
+            let compress = || encode(&mut encoder(), bytes, true);
+            *bytes = compressed_hits::get(bytes, options.level, compress);
+        }
+        Body::Bytes(bytes) => *bytes = encode(&mut encoder(), bytes, true),
+        _ => x.shared::<StreamEncoder>().0 = Some(encoder()),
     }
 }
 

@@ -8,6 +8,7 @@ mod admission;
 mod attempts;
 mod buffering;
 mod calls;
+mod compressed_hits;
 mod compression;
 mod config_refs;
 mod deadlines;
@@ -371,7 +372,7 @@ impl ProxyEngine {
         }
     }
 
-    /// Each client gets a compressed body of its own, even if the cache shares the original.
+    /// A compressed body takes memory, even if the cache shares the original.
     #[inline(never)]
     fn compress(&self, x: &mut Exchange, gzip: &GzipOptions, sends_body: bool) {
         compression::start(x, gzip, sends_body);
