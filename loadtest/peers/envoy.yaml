@@ -1,5 +1,5 @@
 # Envoy as a peer: it forwards everything and keeps its connections to the upstream. It only logs requests, applies
-# policies and calls a processor in scenarios that compare equal work.
+# policies, calls a processor and reads MCP or LLM requests in scenarios that compare equal work.
 static_resources:
   listeners:
   - name: http
@@ -46,9 +46,24 @@ static_resources:
           {{with_processor}}    "@type": type.googleapis.com/envoy.extensions.filters.http.ext_proc.v3.ExternalProcessor
           {{with_processor}}    grpc_service: {envoy_grpc: {cluster_name: grpc}}
           {{with_processor}}    message_timeout: 60s
-          - name: envoy.filters.http.router
-            typed_config:
-              "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+          {{with_llm}}- name: envoy.filters.http.ai_protocol_manager
+          {{with_llm}}  typed_config:
+          {{with_llm}}    "@type": type.googleapis.com/envoy.extensions.filters.http.ai_protocol_manager.v3.AiProtocolManager
+          {{with_llm}}    request_handling: {reserialize_body: DISABLE}
+          {{with_llm}}    response_handling:
+          {{with_llm}}      token_usage: {}
+          {{with_mcp}}- name: envoy.filters.http.mcp
+          {{with_mcp}}  typed_config:
+          {{with_mcp}}    "@type": type.googleapis.com/envoy.extensions.filters.http.mcp.v3.Mcp
+          {{with_mcp}}- name: envoy.filters.http.mcp_router
+          {{with_mcp}}  typed_config:
+          {{with_mcp}}    "@type": type.googleapis.com/envoy.extensions.filters.http.mcp_router.v3.McpRouter
+          {{with_mcp}}    servers:
+          {{with_mcp}}    - name: loadtest
+          {{with_mcp}}      mcp_cluster: {cluster: live, path: /mcp/, timeout: 60s}
+          {{without_mcp}}- name: envoy.filters.http.router
+          {{without_mcp}}  typed_config:
+          {{without_mcp}}    "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
           route_config:
             {{with_policies}}request_headers_to_add: [{header: {key: x-added, value: value}}]
             {{with_policies}}request_headers_to_remove: [user-agent]
@@ -56,6 +71,16 @@ static_resources:
             - name: all
               domains: ["*"]
               routes:
+              {{with_llm}}- match: {path: /v1/messages}
+              {{with_llm}}  route: {cluster: live}
+              {{with_llm}}  request_headers_to_add:
+              {{with_llm}}  - header: {key: x-api-key, value: {{provider_key}}}
+              {{with_llm}}    append_action: OVERWRITE_IF_EXISTS_OR_ADD
+              {{with_llm}}  typed_per_filter_config:
+              {{with_llm}}    envoy.filters.http.ai_protocol_manager:
+              {{with_llm}}      "@type": type.googleapis.com/envoy.extensions.filters.http.ai_protocol_manager.v3.AiProtocolManagerPerRoute
+              {{with_llm}}      request: {llm_protocol: ANTHROPIC_MESSAGES}
+              {{with_llm}}      response: {llm_protocol: ANTHROPIC_MESSAGES}
               - match: {prefix: /live/}
                 route: {cluster: live, timeout: 0s}
               - match: {prefix: /loadtest.Echo/}

@@ -15,7 +15,7 @@ use crate::load::websocket::KEY as WEBSOCKET_KEY;
 use crate::load::{Protocol, Requests, grpc};
 use crate::peers::BODY;
 use crate::scenarios::{CredentialKind, GatewaySetup, RequestPath, RequestProfile, SpecialService};
-use crate::{live, mcp, mcp_login};
+use crate::{live, llm, mcp, mcp_login};
 
 /// The name of the service of all routes.
 pub const SERVICE: &str = "plain";
@@ -170,6 +170,18 @@ fn special_service(kind: SpecialService, upstream: SocketAddr, live: SocketAddr)
                     "options": {"upstream_url": format!("{url}{}", live::CHAT)}}});
             json!([route(live::CHAT, "ai-proxy", config)])
         }
+        SpecialService::BudgetedMessages => {
+            let options = json!({"upstream_url": format!("{url}{}", llm::PATH),
+                "anthropic_version": "2023-06-01"});
+            let config = json!({"route_type": "llm/v1/chat", "llm_format": "anthropic",
+                "auth": {"header_name": "x-api-key", "header_value": llm::PROVIDER_KEY},
+                "model": {"provider": "anthropic", "name": "small", "options": options}});
+            let budget = json!({"name": "ai-rate-limiting-advanced", "config":
+                {"policies": [{"limits": [{"limit": llm::BUDGET, "window_size": 60}]}]}});
+            let mut route = route(llm::PATH, "ai-proxy", config);
+            route["plugins"] = json!([route["plugins"][0], budget]);
+            json!([route])
+        }
         SpecialService::Grpc => {
             url = format!("grpc://{live}");
             json!([{"protocols": ["grpc"], "paths": [grpc::METHOD], "strip_path": false}])
@@ -292,6 +304,7 @@ pub async fn requests(
         RequestPath::Echo => vec![live::ECHO.to_owned()],
         RequestPath::Events => vec![live::EVENTS.to_owned()],
         RequestPath::Chat => vec![live::CHAT.to_owned()],
+        RequestPath::Messages(kilobytes) => return llm::request(at, kilobytes).await,
         RequestPath::Grpc => vec![grpc::METHOD.to_owned()],
         RequestPath::Mcp => {
             let credential = match setup.service {
@@ -347,7 +360,9 @@ pub async fn requests(
             }
             // the server should close the connection, so that this machine does not run out of
             // ports
-            Protocol::TlsHandshake => fields.push(("Connection".to_owned(), "close".to_owned())),
+            Protocol::NewConnection | Protocol::TlsHandshake => {
+                fields.push(("Connection".to_owned(), "close".to_owned()))
+            }
             _ => {}
         }
         if asks.path == RequestPath::Chat {
@@ -469,6 +484,10 @@ mod tests {
             .await
             .expect("a free port");
         for row in crate::scenarios::SCENARIOS {
+            // The provider rejects the client's key, so these requests need a gateway.
+            if matches!(row.asks.path, RequestPath::Messages(_)) {
+                continue;
+            }
             let requests = tasks.run_until(requests(&row.asks, &row.setup, live.address));
             let requests = requests.await.expect(row.name);
             assert!(

@@ -1,4 +1,4 @@
-//! An upstream in this process for what nginx cannot serve: WebSockets, events, gRPC and MCP.
+//! An upstream in this process for what nginx cannot serve: WebSockets, events, gRPC, MCP, LLMs.
 
 use std::cell::{Cell, RefCell};
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use crate::load::schedule::{Pacer, Schedule};
 use crate::load::{grpc, websocket};
-use crate::mcp;
+use crate::{llm, mcp};
 
 /// Path of WebSockets.
 pub const ECHO: &str = "/live/echo";
@@ -137,12 +137,15 @@ impl Drop for LiveUpstream {
 async fn serve(mut stream: TcpStream, shared: Rc<LiveState>) -> Result<()> {
     stream.set_nodelay(true)?;
     let (mut buffer, mut filled) = ([0; 8192], 0);
-    stream.peek(&mut buffer[..16]).await?;
+    stream.peek(&mut buffer[..32]).await?;
     if buffer.starts_with(b"PRI ") {
         return Ok(grpc::serve(stream).await?);
     }
     if memmem::find(&buffer[..16], b" /mcp").is_some() {
         return mcp::serve(stream).await;
+    }
+    if memmem::find(&buffer[..32], llm::PATH.as_bytes()).is_some() {
+        return llm::serve(stream).await;
     }
     while memmem::find(&buffer[..filled], b"\r\n\r\n").is_none() {
         match stream.read(&mut buffer[filled..]).await? {

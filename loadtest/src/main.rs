@@ -12,6 +12,7 @@ mod equal_work;
 mod followers;
 mod instructions;
 mod live;
+mod llm;
 mod load;
 mod machine;
 mod mcp;
@@ -24,6 +25,7 @@ mod scenarios;
 mod service;
 mod shared_limits;
 mod troop;
+mod upstream_request;
 mod usage;
 
 use std::fmt::Write as _;

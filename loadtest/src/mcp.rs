@@ -5,16 +5,18 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result, ensure};
 use memchr::memmem;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use crate::load::Requests;
 use crate::load::http1::{Http1Connection, connect};
 use crate::mcp_login::provider_response;
+use crate::upstream_request::UpstreamRequest;
 
 pub const PATH: &str = "/mcp/";
 pub const TOOL: &str = "search";
 const VERSION: &str = "2025-11-25";
+const SESSION: &str = "0123456789abcdef0123456789abcdef";
 
 /// Makes a call, and its result, about 1 kB long.
 fn text() -> String {
@@ -24,24 +26,13 @@ fn text() -> String {
 /// Responds to the requests of a connection.
 pub async fn serve(stream: TcpStream) -> Result<()> {
     let (address, mut stream) = (stream.local_addr()?, BufReader::new(stream));
-    let (mut line, mut length, mut of_provider) = (String::new(), 0, None);
-    while stream.read_line(&mut line).await? > 0 {
-        line.make_ascii_lowercase();
-        if let Some(value) = line.strip_prefix("content-length:") {
-            length = value.trim().parse()?;
-        } else if line.ends_with(" http/1.1\r\n") {
-            of_provider = provider_response(&line, address);
-        } else if line == "\r\n" {
-            let mut body = vec![0; std::mem::take(&mut length)];
-            stream.read_exact(&mut body).await?;
-            let message = serde_json::from_slice(&body).unwrap_or_default();
-            let response = match of_provider.take() {
-                Some(body) => json_response(&body.to_string()),
-                None => response(&message),
-            };
-            stream.write_all(response.as_bytes()).await?;
-        }
-        line.clear();
+    while let Some(request) = UpstreamRequest::read(&mut stream).await? {
+        let line = request.head.lines().next().unwrap_or_default();
+        let response = match provider_response(line, address) {
+            Some(body) => json_response(&body.to_string()),
+            None => response(&serde_json::from_slice(&request.body).unwrap_or_default()),
+        };
+        stream.write_all(response.as_bytes()).await?;
     }
     Ok(())
 }
@@ -68,7 +59,7 @@ fn response(message: &Value) -> String {
 fn json_response(body: &str) -> String {
     format!(
         "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nMcp-Session-Id: \
-            0123456789abcdef0123456789abcdef\r\nContent-Length: {}\r\n\r\n{body}",
+            {SESSION}\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     )
 }
@@ -76,22 +67,12 @@ fn json_response(body: &str) -> String {
 /// Starts a session at a gateway, and returns a call of the tool that has worked. `credential`
 /// is a header.
 pub async fn call(at: SocketAddr, credential: &str) -> Result<Requests> {
-    let post = |session: &str, mut message: Value| {
-        message["jsonrpc"] = "2.0".into();
-        let body = message.to_string();
-        format!(
-            "POST {PATH} HTTP/1.1\r\nHost: {at}\r\nAccept: application/json, text/event-stream\r\n\
-                Content-Type: application/json\r\nMCP-Protocol-Version: {VERSION}\r\n\
-                {credential}\r\n{session}Content-Length: {}\r\n\r\n{body}",
-            body.len()
-        )
-    };
-    let start = json!({"id": 1, "method": "initialize", "params": {"protocolVersion": VERSION,
-        "capabilities": {}, "clientInfo": {"name": "loadtest", "version": "1"}}});
-    let session = session_header(at, &post("", start)).await?;
+    let credential = format!("{credential}\r\n");
+    let session = start_session(at, &credential).await?;
+    let headers = credential + &session;
     let mut connection = Http1Connection::new(connect(at).await?);
     let mut send = async |message| {
-        let (request, mut body) = (post(&session, message).into_bytes(), Vec::new());
+        let (request, mut body) = (post(at, &headers, message).into_bytes(), Vec::new());
         let keep = |piece: &[u8]| body.extend_from_slice(piece);
         connection.exchange(&request, keep).await?;
         anyhow::Ok((request, body))
@@ -113,10 +94,37 @@ pub async fn call(at: SocketAddr, credential: &str) -> Result<Requests> {
     })
 }
 
-/// The line of the response's header with the session; empty if the gateway has no sessions.
-async fn session_header(at: SocketAddr, request: &str) -> Result<String> {
+/// Fails if the gateway at this address only forwards requests, instead of being their MCP server.
+pub async fn check_listener(at: SocketAddr) -> Result<()> {
+    let session = start_session(at, "").await?;
+    ensure!(
+        session.split_ascii_whitespace().last() != Some(SESSION),
+        "the client got the upstream's session instead of the gateway's"
+    );
+    Ok(())
+}
+
+/// A request with this message. `headers` are whole lines.
+fn post(at: SocketAddr, headers: &str, mut message: Value) -> String {
+    message["jsonrpc"] = "2.0".into();
+    let body = message.to_string();
+    format!(
+        "POST {PATH} HTTP/1.1\r\nHost: {at}\r\nAccept: application/json, text/event-stream\r\n\
+            Content-Type: application/json\r\nMCP-Protocol-Version: {VERSION}\r\n\
+            {headers}Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+}
+
+/// Returns the line of the response's header with the session, which is empty if the gateway has no
+/// sessions.
+async fn start_session(at: SocketAddr, headers: &str) -> Result<String> {
+    let start = json!({"id": 1, "method": "initialize", "params": {"protocolVersion": VERSION,
+        "capabilities": {}, "clientInfo": {"name": "loadtest", "version": "1"}}});
     let mut stream = connect(at).await?;
-    stream.write_all(request.as_bytes()).await?;
+    stream
+        .write_all(post(at, headers, start).as_bytes())
+        .await?;
     let mut lines = BufReader::new(stream).lines();
     while let Some(line) = lines.next_line().await?.filter(|line| !line.is_empty()) {
         if line.to_ascii_lowercase().starts_with("mcp-session-id:") {

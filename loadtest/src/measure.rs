@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::scenarios::{ENVOY, FASTEST_PEER, HAPROXY, NGINX};
+use crate::scenarios::{CONTEXT_FORGE, ENVOY, FASTEST_PEER, HAPROXY, LITELLM, NGINX};
 
 /// A figure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -221,7 +221,7 @@ impl MainFigure {
     pub fn measured(&self, rounds: &[Round]) -> Option<Spread> {
         match self.over {
             None => spread(rounds, self.metric, self.subject),
-            Some(FASTEST_PEER) => [NGINX, HAPROXY, ENVOY]
+            Some(FASTEST_PEER) => [NGINX, HAPROXY, ENVOY, CONTEXT_FORGE, LITELLM]
                 .into_iter()
                 .filter_map(|peer| ratio(rounds, self.metric, self.subject, peer))
                 .max_by(|one, other| one.median.total_cmp(&other.median)),

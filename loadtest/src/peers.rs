@@ -19,6 +19,7 @@ use crate::equal_work::format::{LogSyntax, log_format};
 use crate::equal_work::log_file::LogFile;
 use crate::equal_work::{Job, PeerJob};
 use crate::live::LiveUpstream;
+use crate::llm;
 use crate::load::tls::NAME;
 use crate::scenarios::{CONTEXT_FORGE, ENVOY, HAPROXY, LITELLM, NGINX, PeerLoad};
 use crate::service::{ChildProcess, free_addresses, program};
@@ -158,17 +159,22 @@ impl TemplateValues {
 
     /// Adds the values that turn on the lines for a job, or turn them into comments.
     fn add_job(&mut self, job: Option<PeerJob<'_>>, syntax: LogSyntax) {
-        let has_policies = job.is_some_and(|job| job.job == Job::PoliciesAndLog);
+        let kind = job.map(|job| job.job);
         let line_start = |is_used: bool| if is_used { "" } else { "# " }.to_owned();
-        let has_processor = job.is_some_and(|job| job.job == Job::Processor);
-        let job = job.filter(PeerJob::writes_log);
+        let job = job.filter(|peer| peer.job.writes_log());
         let format = job.map(|job| log_format(job.record, syntax));
 
         self.0.extend([
             ("with_log", line_start(job.is_some())),
             ("without_log", line_start(job.is_none())),
-            ("with_policies", line_start(has_policies)),
-            ("with_processor", line_start(has_processor)),
+            (
+                "with_policies",
+                line_start(kind == Some(Job::PoliciesAndLog)),
+            ),
+            ("with_processor", line_start(kind == Some(Job::Processor))),
+            ("with_mcp", line_start(kind == Some(Job::McpListener))),
+            ("without_mcp", line_start(kind != Some(Job::McpListener))),
+            ("with_llm", line_start(kind == Some(Job::TokenBudget))),
             ("log_format", format.unwrap_or_default()),
             ("issuer", ISSUER.to_owned()),
             ("secret", SECRET.to_owned()),
@@ -289,6 +295,10 @@ impl PeerGateway {
             PeerLoad::Only(name) => name == self.name(),
             PeerLoad::Same | PeerLoad::EqualWork(Job::Log) => self.is_general_proxy(),
             PeerLoad::EqualWork(Job::Processor) => *self == Self::Envoy,
+            PeerLoad::EqualWork(Job::McpListener) => {
+                matches!(self, Self::Envoy | Self::ContextForge)
+            }
+            PeerLoad::EqualWork(Job::TokenBudget) => matches!(self, Self::Envoy | Self::LiteLlm),
             // Open-source nginx can't verify a JWT without a script.
             PeerLoad::EqualWork(Job::PoliciesAndLog) => matches!(self, Self::Haproxy | Self::Envoy),
         }
@@ -306,8 +316,14 @@ impl PeerGateway {
         } else {
             "-v"
         };
-        let run =
-            program(self.name()).and_then(|program| Command::new(program).arg(flag).output().ok());
+        let run = program(self.name()).and_then(|program| {
+            // LiteLLM would otherwise download its list of prices first.
+            let offline = [
+                ("LITELLM_OFFLINE_MODE", "true"),
+                ("LITELLM_LOCAL_MODEL_COST_MAP", "True"),
+            ];
+            Command::new(program).arg(flag).envs(offline).output().ok()
+        });
         let text = run
             .map(|out| [out.stdout, out.stderr].concat())
             .unwrap_or_default();
@@ -355,6 +371,9 @@ impl PeerGateway {
             ("connections", capacity.connections.to_string()),
             ("clients", capacity.clients.to_string()),
             ("live_limit", capacity.live_limit.to_string()),
+            ("client_key", llm::CLIENT_KEY.to_owned()),
+            ("provider_key", llm::PROVIDER_KEY.to_owned()),
+            ("budget", llm::BUDGET.to_string()),
         ]);
         let addresses = [
             (["http", "http_host", "http_port"], http),
@@ -401,6 +420,7 @@ impl PeerGateway {
             }
             Self::ContextForge | Self::LiteLlm => {
                 let script = match self {
+                    Self::LiteLlm if job.is_some() => include_str!("../peers/litellm-rust.sh"),
                     Self::LiteLlm => include_str!("../peers/litellm.sh"),
                     _ => include_str!("../peers/contextforge.sh"),
                 };
@@ -447,7 +467,9 @@ impl PeerGateway {
         Ok(RunningGateway {
             listeners,
             pid: Some(service.id()),
-            log: job.filter(PeerJob::writes_log).map(|_| LogFile::new(log)),
+            log: job
+                .filter(|peer| peer.job.writes_log())
+                .map(|_| LogFile::new(log)),
             _service: Some(service),
         })
     }

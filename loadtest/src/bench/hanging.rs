@@ -14,13 +14,13 @@ use crate::live::HANGING;
 use crate::load::{self, LoadPlan, Pace};
 use crate::measure::{Metric, Round, Sample};
 use crate::peers::{PeerCapacity, PeerGateway};
-use crate::scenarios::{HAPROXY, NGINX, Scenario, TROOP};
+use crate::scenarios::{HAPROXY, NGINX, NGINX_MAX_CONNS, Scenario, TROOP};
 use crate::troop::{ConfigStore, LaunchCommand, ScenarioError};
 
 const DESCRIPTORS: usize = 4096;
 const HANGING_CLIENTS: usize = 2200;
 /// The limit for the hanging upstream, for the peers that are configured with one.
-const UPSTREAM_LIMIT: usize = 1000;
+pub(super) const UPSTREAM_LIMIT: usize = 1000;
 /// Healthy requests per second.
 const RATE: f64 = 2000.0;
 /// How long a client of the hanging service waits after a rejection.
@@ -37,7 +37,7 @@ impl Bench {
             let mut round = Round::new();
             for (name, peer, live_limit) in [
                 (NGINX, PeerGateway::Nginx, 0),
-                ("nginx, max_conns", PeerGateway::Nginx, UPSTREAM_LIMIT),
+                (NGINX_MAX_CONNS, PeerGateway::Nginx, UPSTREAM_LIMIT),
                 (HAPROXY, PeerGateway::Haproxy, 0),
                 ("haproxy, maxconn", PeerGateway::Haproxy, UPSTREAM_LIMIT),
             ] {

@@ -96,6 +96,7 @@ impl Bench {
             match scenario.kind {
                 ScenarioKind::Requests => self.requests(scenario, &mut notebook).await,
                 ScenarioKind::FixedRate => self.fixed_rate(scenario, &mut notebook).await,
+                ScenarioKind::LowRate => self.low_rate(scenario, &mut notebook).await,
                 ScenarioKind::Events => self.events(scenario, &mut notebook).await,
                 ScenarioKind::Changing => self.changing(scenario, &mut notebook).await,
                 ScenarioKind::Reconfigured => self.reconfigured(scenario, &mut notebook).await,
@@ -241,7 +242,7 @@ impl Notebook {
 /// The address of a gateway for a protocol.
 fn address(listeners: &GatewayAddresses, protocol: Protocol) -> Option<SocketAddr> {
     match protocol {
-        Protocol::Http1 | Protocol::WebSocket => Some(listeners.http),
+        Protocol::Http1 | Protocol::NewConnection | Protocol::WebSocket => Some(listeners.http),
         Protocol::Http2(_) | Protocol::Grpc(_) | Protocol::GrpcStream(_) => listeners.h2c,
         Protocol::Tcp => listeners.tcp,
         Protocol::Tls | Protocol::TlsHandshake | Protocol::Http2Tls(_) => listeners.https,

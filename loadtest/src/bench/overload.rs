@@ -3,18 +3,19 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::hanging::UPSTREAM_LIMIT;
 use super::{Bench, Notebook, id};
 use crate::live::{HANGING, SLOW};
 use crate::load::http1::{Http1Connection, connect};
 use crate::measure::{Metric, Round, Sample};
-use crate::peers::{PeerCapacity, PeerGateway, RunningGateway};
-use crate::scenarios::{NGINX, OverloadKind, Scenario, TROOP};
+use crate::peers::{BODY, PeerCapacity, PeerGateway, RunningGateway};
+use crate::scenarios::{NGINX, NGINX_MAX_CONNS, OverloadKind, Scenario, TROOP};
 use crate::troop::{ConfigStore, LaunchCommand, ScenarioError};
 use crate::usage::anonymous_mb;
 
@@ -47,14 +48,21 @@ impl Bench {
         let under = ["env", "KONG_MEMORY_LIMIT=512m", "prlimit"].map(str::to_owned);
         let under = [&under[..], &[format!("--nofile={DESCRIPTORS}")]].concat();
 
+        let mut limits = vec![(NGINX, 0)];
+        if kind == OverloadKind::Flood {
+            limits.push((NGINX_MAX_CONNS, UPSTREAM_LIMIT));
+        }
+
         for _ in 0..self.effort.rounds_of(scenario) {
             let mut round = Round::new();
             if self.peers.contains(&PeerGateway::Nginx) {
-                let capacity = PeerCapacity::within(DESCRIPTORS, 0);
-                let nginx = PeerGateway::Nginx
-                    .start_with(&self.place, capacity, None)
-                    .await?;
-                round.insert(NGINX, send_wave(kind, &nginx).await?);
+                for &(name, live_limit) in &limits {
+                    let capacity = PeerCapacity::within(DESCRIPTORS, live_limit);
+                    let nginx = PeerGateway::Nginx
+                        .start_with(&self.place, capacity, None)
+                        .await?;
+                    round.insert(name, send_wave(kind, &nginx).await?);
+                }
             }
 
             for (name, launch) in self.builds(TROOP) {
@@ -91,7 +99,7 @@ async fn send_wave(kind: OverloadKind, gateway: &RunningGateway) -> Result<Sampl
     let address = gateway.listeners.http;
     Ok(match kind {
         OverloadKind::Burst => {
-            let requests: JoinSet<_> = (0..BURST).map(|_| call(address, "GET", SLOW)).collect();
+            let requests: JoinSet<_> = (0..BURST).map(|_| call(address, "GET", SLOW, 0)).collect();
             summarize(&requests.join_all().await)
         }
         OverloadKind::Flood => summarize(&after_flood(address).await?),
@@ -106,7 +114,7 @@ async fn send_wave(kind: OverloadKind, gateway: &RunningGateway) -> Result<Sampl
 /// Calls the healthy service on new connections, right after a flood for the hanging one.
 async fn after_flood(address: SocketAddr) -> Result<Vec<Outcome>> {
     // Until now, the healthy service has had its usual traffic.
-    call(address, "GET", "/").await;
+    call(address, "GET", "/", BODY).await;
 
     let mut flood = Vec::new();
     for _ in 0..FLOOD {
@@ -119,7 +127,7 @@ async fn after_flood(address: SocketAddr) -> Result<Vec<Outcome>> {
 
     let neighbors = (0..NEIGHBORS).map(|number| async move {
         sleep(NEIGHBOR_INTERVAL * number).await;
-        call(address, "GET", "/").await
+        call(address, "GET", "/", BODY).await
     });
     Ok(neighbors.collect::<JoinSet<_>>().join_all().await)
 }
@@ -161,17 +169,19 @@ async fn post_to_pair(address: SocketAddr) -> Vec<Outcome> {
     let path = format!("/pair{HANGING}");
     let mut outcomes = Vec::new();
     for _ in 0..20 {
-        outcomes.push(call(address, "POST", &path).await);
+        outcomes.push(call(address, "POST", &path, BODY).await);
     }
     outcomes
 }
 
-/// Sends a request without a body on a new connection.
-async fn call(address: SocketAddr, method: &str, path: &str) -> Outcome {
+/// Sends a request without a body on a new connection. The response's body must have this size.
+async fn call(address: SocketAddr, method: &str, path: &str, size: usize) -> Outcome {
     let request = head(method, path, "Content-Length: 0\r\n");
     let exchange = async {
         let mut client = Http1Connection::new(connect(address).await?);
-        Ok(client.exchange(request.as_bytes(), |_| {}).await?.status)
+        let response = client.exchange(request.as_bytes(), |_| {}).await?;
+        ensure!(response.size == size as u64, "the body has a wrong size");
+        Ok(response.status)
     };
     outcome_within(TIMEOUT, exchange).await
 }

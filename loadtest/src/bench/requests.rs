@@ -2,23 +2,29 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 
 use super::{Bench, Notebook, SETTLE, open_address, sample};
 use crate::admin::Admin;
 use crate::equal_work::format::check_record;
-use crate::equal_work::{Job, PeerJob, check_policies, processor};
+use crate::equal_work::{Job, PeerJob, budget, check_policies, processor};
 use crate::load::turns::{self, Contender};
 use crate::load::{LoadPlan, LoadResult, Pace, Protocol};
+use crate::mcp;
 use crate::measure::Round;
 use crate::peers::{PeerCapacity, PeerGateway, RunningGateway};
 use crate::scenarios::{
-    GatewaySetup, PeerLoad, ReferenceRun, RequestProfile, SCENARIOS, Scenario, TROOP, TWO_PROCESSES,
+    GatewaySetup, PeerLoad, ReferenceRun, RequestPath, RequestProfile, SCENARIOS, Scenario, TROOP,
+    TWO_PROCESSES,
 };
 use crate::troop::{ConfigStore, ScenarioError, chosen, load};
 
 /// How long the responses of a subject are checked before it is measured.
 const TRIAL: Duration = Duration::from_millis(100);
+/// The requests per second of [`Bench::low_rate`].
+const LOW_RATE: f64 = 30.0;
+/// A shorter measurement at that rate would have too few requests, and miss periodic work.
+const LOW_RATE_WINDOW: Duration = Duration::from_secs(2);
 
 /// A gateway that is measured.
 struct Subject {
@@ -53,13 +59,38 @@ impl Bench {
         let rate = rates.fold(f64::INFINITY, f64::min) / 2.0;
         notebook.notes.push(format!("measured at {rate:.0}/s"));
 
+        for subject in &mut subjects {
+            subject.plan.pace = Pace::Open(rate);
+        }
+        Ok(self.one_by_one(scenario, subjects, notebook).await?)
+    }
+
+    /// Sends so few requests that each one wakes the gateway. Its idle time counts, too.
+    pub(super) async fn low_rate(
+        &self,
+        scenario: &'static Scenario,
+        notebook: &mut Notebook,
+    ) -> Result<(), ScenarioError> {
+        let mut subjects = self.subjects(scenario, notebook).await?;
+        for Subject { plan, .. } in &mut subjects {
+            plan.pace = Pace::Open(LOW_RATE);
+            plan.connections = 1;
+            plan.window = plan.window.max(LOW_RATE_WINDOW);
+        }
+        Ok(self.one_by_one(scenario, subjects, notebook).await?)
+    }
+
+    /// Measures all rounds without turns, so that each subject keeps its pace.
+    async fn one_by_one(
+        &self,
+        scenario: &Scenario,
+        mut subjects: Vec<Subject>,
+        notebook: &mut Notebook,
+    ) -> Result<()> {
         for _ in 0..self.effort.rounds_of(scenario) {
             let mut round = Round::new();
             for subject in &subjects {
-                let plan = LoadPlan {
-                    pace: Pace::Open(rate),
-                    ..subject.plan.clone()
-                };
+                let plan = subject.plan.clone();
                 let pid = subject.running.pid.unwrap_or(0);
                 round.insert(
                     subject.name,
@@ -102,17 +133,20 @@ impl Bench {
             }
         }
 
-        if scenario.beside == PeerLoad::EqualWork(Job::Processor) {
-            self.add_peers_with_processor(scenario, &mut subjects)
-                .await?;
-            return Ok(subjects);
-        }
+        let mut peers: Vec<_> = self.peers.iter().collect();
         if let PeerLoad::EqualWork(job) = scenario.beside {
-            self.add_peers_with_job(scenario, job, &mut subjects)
+            if job.writes_log() {
+                self.add_peers_with_log(scenario, job, &mut subjects)
+                    .await?;
+                return Ok(subjects);
+            }
+            self.add_peers_without_log(scenario, job, &mut subjects)
                 .await?;
-            return Ok(subjects);
+
+            // Kong takes part if it has the plugins.
+            peers.retain(|peer| matches!(peer, PeerGateway::Kong { .. }));
         }
-        for peer in &self.peers {
+        for peer in peers {
             match self.peer(peer, scenario, None).await {
                 Ok(subject) => subjects.extend(subject),
                 Err(ScenarioError::NotAvailable(why)) => {
@@ -126,23 +160,21 @@ impl Bench {
         Ok(subjects)
     }
 
-    /// Starts the peers that can call an external processor, and checks that they and Troop do.
-    async fn add_peers_with_processor(
+    /// Starts the peers that can do a job without a log, and checks that they and Troop do it.
+    async fn add_peers_without_log(
         &self,
         scenario: &Scenario,
+        job: Job,
         subjects: &mut Vec<Subject>,
     ) -> Result<(), ScenarioError> {
-        let checked = processor::check(subjects[0].plan.address).await;
-        checked.context(TROOP)?;
+        check_job(scenario, job, &subjects[0]).await?;
 
-        let job = PeerJob {
-            job: Job::Processor,
-            record: &serde_json::Value::Null,
-        };
-        for peer in &self.peers {
-            if let Some(subject) = self.peer(peer, scenario, Some(job)).await? {
-                let checked = processor::check(subject.plan.address).await;
-                checked.context(subject.name)?;
+        let record = &serde_json::Value::Null;
+        let can_do_it = |peer: &&PeerGateway| peer.gets_same_requests(scenario.beside);
+        for peer in self.peers.iter().filter(can_do_it) {
+            let started = self.peer(peer, scenario, Some(PeerJob { job, record }));
+            if let Some(subject) = started.await? {
+                check_job(scenario, job, &subject).await?;
                 subjects.push(subject);
             }
         }
@@ -151,7 +183,7 @@ impl Bench {
 
     /// Starts peers with the job of the first subject, and checks that all subjects do it. A peer
     /// that doesn't fails the scenario, as it might have been the fastest.
-    async fn add_peers_with_job(
+    async fn add_peers_with_log(
         &self,
         scenario: &Scenario,
         job: Job,
@@ -171,10 +203,7 @@ impl Bench {
                 let written = log.first_record().await.context(subject.name)?;
                 check_record(&written, record).context(subject.name)?;
             }
-            if job == Job::PoliciesAndLog {
-                let checked = check_policies(subject.plan.address).await;
-                checked.context(subject.name)?;
-            }
+            check_job(scenario, job, subject).await?;
         }
         Ok(())
     }
@@ -286,7 +315,7 @@ impl Bench {
         setup: &GatewaySetup,
     ) -> Result<Subject, ScenarioError> {
         let address = open_address(&running.listeners, asks.protocol)?;
-        let plan = self.plan(asks, setup, address).await?;
+        let plan = self.plan(asks, setup, address).await.context(name)?;
         let mut trial = Contender::default();
         trial.add(
             LoadPlan {
@@ -316,6 +345,24 @@ impl Bench {
             plan,
         })
     }
+}
+
+/// Fails unless a subject does its job. Its log is checked separately.
+async fn check_job(scenario: &Scenario, job: Job, subject: &Subject) -> Result<()> {
+    let address = subject.plan.address;
+    let checked = match job {
+        Job::Log => Ok(()),
+        Job::PoliciesAndLog => check_policies(address).await,
+        Job::Processor => processor::check(address).await,
+        Job::McpListener => mcp::check_listener(address).await,
+        Job::TokenBudget => {
+            let RequestPath::Messages(kilobytes) = scenario.asks.path else {
+                bail!("the scenario has no requests to an LLM");
+            };
+            budget::check(subject.name, address, kilobytes).await
+        }
+    };
+    checked.context(subject.name)
 }
 
 /// Subjects with the same name are processes of one gateway.

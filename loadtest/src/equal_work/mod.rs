@@ -1,5 +1,6 @@
 //! Gives other gateways the job that Troop's plugins do, and checks that each gateway does it.
 
+pub mod budget;
 pub mod format;
 pub mod log_file;
 pub mod processor;
@@ -25,6 +26,16 @@ pub enum Job {
     PoliciesAndLog,
     /// It only sends the headers of the request and the response to an external processor.
     Processor,
+    /// It only acts as an MCP server, which gets its tools from the upstream.
+    McpListener,
+    /// It only reads requests to an LLM, adds the provider's key, and counts the tokens.
+    TokenBudget,
+}
+
+impl Job {
+    pub fn writes_log(self) -> bool {
+        matches!(self, Self::Log | Self::PoliciesAndLog)
+    }
 }
 
 /// The job of a peer, with a record of Troop as the model for its own records.
@@ -32,12 +43,6 @@ pub enum Job {
 pub struct PeerJob<'a> {
     pub job: Job,
     pub record: &'a Value,
-}
-
-impl PeerJob<'_> {
-    pub fn writes_log(&self) -> bool {
-        self.job != Job::Processor
-    }
 }
 
 /// Fails unless the gateway at this address verifies tokens, counts requests and changes headers.
@@ -78,6 +83,11 @@ async fn request(address: SocketAddr, token: &str) -> Result<String> {
         "GET {SHOW_HEADERS} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: loadtest/1\r\n\
             Authorization: Bearer {token}\r\nConnection: close\r\n\r\n"
     );
+    exchange(address, &request).await
+}
+
+/// Sends a request that closes its connection, and returns the whole response in lower case.
+async fn exchange(address: SocketAddr, request: &str) -> Result<String> {
     let mut stream = connect(address).await?;
     stream.write_all(request.as_bytes()).await?;
 

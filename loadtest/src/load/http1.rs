@@ -200,20 +200,36 @@ async fn request<S: AsyncRead + AsyncWrite + Unpin>(
     done
 }
 
-/// Opens a TLS connection for each request. The server closes it, so that this machine does not run
-/// out of ports.
+/// Opens a connection for each request.
+pub async fn new_connections(run: Rc<LoadRun>) {
+    while let Some(turn) = run.turn().await {
+        match connect(run.plan.address).await {
+            Ok(tcp) => only_request(&run, turn, Http1Connection::new(tcp)).await,
+            Err(_) => run.refused().await,
+        }
+    }
+}
+
+/// Opens a TLS connection for each request.
 pub async fn handshakes(run: Rc<LoadRun>, tls: TlsClient) {
     while let Some(turn) = run.turn().await {
         let stream = async { tls.connect(connect(run.plan.address).await?).await };
         match stream.await {
-            Ok(stream) => {
-                let mut connection = Http1Connection::new(stream);
-                if request(&run, turn, &mut connection).await.is_ok() {
-                    connection.end().await;
-                }
-            }
+            Ok(stream) => only_request(&run, turn, Http1Connection::new(stream)).await,
             Err(_) => run.refused().await,
         }
+    }
+}
+
+/// Sends the only request of a connection. The server closes the connection, so that this machine
+/// does not run out of ports.
+async fn only_request<S: AsyncRead + AsyncWrite + Unpin>(
+    run: &LoadRun,
+    turn: ScheduledRequest<'_>,
+    mut connection: Http1Connection<S>,
+) {
+    if request(run, turn, &mut connection).await.is_ok() {
+        connection.end().await;
     }
 }
 

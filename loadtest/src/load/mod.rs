@@ -33,6 +33,8 @@ const BACK_OFF: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Http1,
+    /// A new connection without TLS for every request.
+    NewConnection,
     Tls,
     /// A new TLS connection for every request.
     TlsHandshake,
@@ -272,6 +274,7 @@ fn connect(run: &Rc<LoadRun>) -> Result<JoinSet<()>> {
         let tls = tls.clone();
         match run.plan.protocol {
             Protocol::Http1 | Protocol::Tcp => tasks.spawn_local(http1::clear(run)),
+            Protocol::NewConnection => tasks.spawn_local(http1::new_connections(run)),
             Protocol::Tls => tasks.spawn_local(http1::over_tls(run, tls)),
             Protocol::TlsHandshake => tasks.spawn_local(http1::handshakes(run, tls)),
             Protocol::Http2(streams) | Protocol::Grpc(streams) | Protocol::GrpcStream(streams) => {

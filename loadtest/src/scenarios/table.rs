@@ -1,200 +1,15 @@
 //! The scenarios, and the figures that each of them has in the report's summary.
 
+use super::{
+    CHANGING, CredentialKind, ENVOY, FASTEST_PEER, GatewaySetup, HAPROXY, IN_CLUSTER, LITELLM,
+    NGINX, NGINX_MAX_CONNS, OverloadKind, PeerLoad, QUIET, ReferenceRun, RequestPath,
+    RequestProfile, Scenario, ScenarioKind, SpecialService, TROOP, TROOP_FORWARD_AUTH, TROOP_ONE,
+    TROOP_PLAIN, TWO_PROCESSES, WITHOUT_USAGE,
+};
 use crate::bench::changes::{CONSUMER_CHANGE, GLOBAL_CHANGE, ROUTE_CHANGE};
 use crate::equal_work::Job;
 use crate::load::Protocol;
 use crate::measure::{MainFigure, Metric};
-
-/// How a scenario is measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScenarioKind {
-    /// Requests as fast as possible.
-    Requests,
-    /// Requests at half of the maximum rate of the slowest gateway.
-    FixedRate,
-    /// Open streams of server-sent events.
-    Events,
-    /// Requests at half of the maximum rate, with and without configuration changes.
-    Changing,
-    /// Configuration changes with the Admin API, one after the other.
-    Reconfigured,
-    /// Whole configurations with `POST /config`, one after the other.
-    Reloaded,
-    /// Requests to two workers, and to two processes with one each.
-    Workers,
-    /// Consumers that were loaded with `/batch`, on nodes without requests.
-    Stored,
-    /// Pages and searches of many consumers in the Admin API.
-    Listed,
-    /// Writes to a cluster of three nodes, one after the other.
-    Replicated,
-    /// Requests at a constant rate, with and without another service that hangs.
-    Hanging,
-    /// One wave of requests to a gateway that has just started.
-    Overload(OverloadKind),
-    /// A gateway without requests.
-    Idle,
-}
-
-/// The wave of an overload scenario.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OverloadKind {
-    Burst,
-    Flood,
-    Uploads,
-    HangingTarget,
-}
-
-/// The configuration of a gateway.
-#[derive(Clone, Copy, Debug)]
-pub struct GatewaySetup {
-    /// 0 stands for one route that matches all requests.
-    pub routes: usize,
-    /// Each with a key.
-    pub consumers: usize,
-    pub plugins: &'static [&'static str],
-    /// Whether missing plugins are skipped, as long as the gateway has at least one of them.
-    pub lenient: bool,
-    pub service: Option<SpecialService>,
-    /// Whether Troop runs with `proxy_workers = actix-web`.
-    pub on_actix_web: bool,
-    /// Whether the plugins do exactly what HAProxy and Envoy do for [`Job::PoliciesAndLog`].
-    pub like_peers: bool,
-}
-
-/// A service besides the plain one, with its route and plugins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpecialService {
-    /// The MCP server and the language model, without plugins.
-    Unread,
-    Mcp,
-    /// With rights and a limit.
-    GuardedMcp,
-    /// With a rule for the tool's arguments.
-    RuledMcp,
-    McpListener,
-    /// A listener to which users log in. Its server gets one token for all of them.
-    McpSharedToken,
-    /// The same, but the server gets each user's own token.
-    McpUserLogin,
-    McpStreams,
-    Chat,
-    Grpc,
-    Tcp,
-}
-
-/// The path of requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestPath {
-    /// A response of 120 bytes.
-    Plain,
-    /// A file of the upstream, with its size in bytes.
-    File(&'static str, u64),
-    /// One of the routes.
-    OneRoute,
-    /// All routes.
-    AnyRoute,
-    /// The WebSocket upstream.
-    Echo,
-    Events,
-    Chat,
-    Mcp,
-    Grpc,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CredentialKind {
-    None,
-    /// The key of the first consumer.
-    Key,
-    /// The keys of all consumers.
-    AnyKey,
-    Basic,
-    Jwt,
-    /// A token with an RS256 signature.
-    RsaToken,
-}
-
-/// The requests of a scenario.
-#[derive(Clone, Copy, Debug)]
-pub struct RequestProfile {
-    pub protocol: Protocol,
-    pub connections: usize,
-    pub path: RequestPath,
-    /// The total number of headers.
-    pub fields: usize,
-    /// The size of the request body in bytes. 0 stands for a GET request.
-    pub body: usize,
-    pub credential: CredentialKind,
-}
-
-/// What other gateways do in the scenario.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerLoad {
-    Nothing,
-    /// The general proxies get the same requests.
-    Same,
-    /// The peer with this name gets the same requests.
-    Only(&'static str),
-    /// nginx gets plain requests.
-    Plain,
-    /// The general proxies that can do this job get the same requests, and do it.
-    EqualWork(Job),
-}
-
-/// Troop with another configuration and other requests.
-#[derive(Clone, Copy, Debug)]
-pub struct ReferenceRun {
-    pub name: &'static str,
-    pub setup: GatewaySetup,
-    pub asks: RequestProfile,
-}
-
-pub struct Scenario {
-    pub name: &'static str,
-    pub title: &'static str,
-    pub kind: ScenarioKind,
-    pub setup: GatewaySetup,
-    pub asks: RequestProfile,
-    pub beside: PeerLoad,
-    pub reference: Option<ReferenceRun>,
-    /// The scenario's rows in the report's summary.
-    pub figures: &'static [MainFigure],
-    /// Whether differences of a few percent matter, so that the scenario needs more rounds.
-    pub needs_many_rounds: bool,
-}
-
-pub const TROOP: &str = "troop";
-pub const NGINX: &str = "nginx";
-pub const HAPROXY: &str = "haproxy";
-pub const ENVOY: &str = "envoy";
-/// As the divisor of a figure: the one of nginx, HAProxy and Envoy that has the lowest value.
-pub const FASTEST_PEER: &str = "the fastest peer";
-pub const CONTEXT_FORGE: &str = "mcpgateway";
-pub const LITELLM: &str = "litellm";
-/// The upstream without a gateway.
-pub const DIRECT: &str = "direct";
-pub const QUIET: &str = "troop, quiet";
-pub const CHANGING: &str = "troop, changing";
-pub const TWO_PROCESSES: &str = "troop, two processes";
-pub const IN_CLUSTER: &str = "troop, in a cluster";
-const TROOP_PLAIN: &str = "troop, plain";
-const WITHOUT_USAGE: &str = "troop, key-auth";
-const TROOP_FORWARD_AUTH: &str = "troop, forward-auth";
-const TROOP_ONE: &str = "troop, one consumer";
-
-/// The name of a subject when the profile-guided build takes Troop's place.
-pub fn packaged(subject: &'static str) -> &'static str {
-    match subject {
-        TROOP => "troop package",
-        TROOP_PLAIN => "troop package, plain",
-        TROOP_ONE => "troop package, one consumer",
-        TROOP_FORWARD_AUTH => "troop package, forward-auth",
-        IN_CLUSTER => "troop package, in a cluster",
-        CHANGING => "troop package, changing",
-        other => other,
-    }
-}
 
 pub const NO_PLUGIN: GatewaySetup = GatewaySetup {
     routes: 0,
@@ -304,6 +119,11 @@ const BEST_PEER: &[MainFigure] = &[
     over(ENVOY, cpu("CPU, of Envoy's")),
 ];
 const CPU_OF_FASTEST: MainFigure = over(FASTEST_PEER, cpu("CPU, of the fastest peer's"));
+const LLM_PEERS: &[MainFigure] = &[CPU_OF_FASTEST, over(LITELLM, cpu("CPU, of LiteLLM's"))];
+const P99_OF_MAX_CONNS: MainFigure = over(
+    NGINX_MAX_CONNS,
+    figure("p99, of nginx's with max_conns", Metric::P99),
+);
 const MEMORY_RETURNS: MainFigure = figure(
     "anonymous memory after, of that before",
     Metric::MemoryRatio,
@@ -354,6 +174,21 @@ const fn on_actix_web(setup: GatewaySetup, asks: RequestProfile) -> Scenario {
     }
 }
 
+/// A request of this many kB to an LLM, compared with the peers that can read it.
+const fn with_budget(kilobytes: usize) -> Scenario {
+    Scenario {
+        setup: serving(SpecialService::BudgetedMessages),
+        asks: RequestProfile {
+            path: RequestPath::Messages(kilobytes),
+            connections: 8,
+            ..PLAIN
+        },
+        beside: PeerLoad::EqualWork(Job::TokenBudget),
+        figures: LLM_PEERS,
+        ..SCENARIO
+    }
+}
+
 const fn routes(routes: usize) -> GatewaySetup {
     GatewaySetup {
         routes,
@@ -397,6 +232,12 @@ pub static SCENARIOS: &[Scenario] = &[
         title: "Plain requests at a fixed rate, half of the slower gateway's maximum",
         figures: &[over(NGINX, figure("p99, of nginx's", Metric::P99))],
         needs_many_rounds: true, ..SCENARIO },
+    Scenario { name: "low-rate", kind: ScenarioKind::LowRate, beside: PeerLoad::Plain,
+        title: "30 plain requests a second on one connection",
+        figures: &[cpu("CPU, of nginx's")], ..SCENARIO },
+    Scenario { name: "new-connections", title: "A new connection for every request, without TLS",
+        asks: RequestProfile { protocol: Protocol::NewConnection, connections: 16, ..PLAIN },
+        figures: &[cpu("CPU, of nginx's")], ..SCENARIO },
     Scenario { name: "actix-web", title: "A plain request with proxy_workers = actix-web",
         ..on_actix_web(NO_PLUGIN, PLAIN) },
     Scenario { name: "actix-web-http2", title: "The same over HTTP/2",
@@ -455,10 +296,11 @@ pub static SCENARIOS: &[Scenario] = &[
         figures: &[
             figure("healthy requests that succeed, %", Metric::Succeeded),
             figure("p99, of the quiet one", Metric::P99OfQuiet),
+            P99_OF_MAX_CONNS,
         ], ..SCENARIO },
     Scenario { name: "flood", kind: ScenarioKind::Overload(OverloadKind::Flood),
         title: "New clients of a healthy service after 2,200 sudden requests that hang",
-        figures: &[SUCCEEDED, figure("p99, ms", Metric::P99)], ..SCENARIO },
+        figures: &[SUCCEEDED, figure("p99, ms", Metric::P99), P99_OF_MAX_CONNS], ..SCENARIO },
     Scenario { name: "burst", kind: ScenarioKind::Overload(OverloadKind::Burst),
         title: "2,000 requests of 0.3 s at once, with 4,096 file descriptors",
         figures: &[SUCCEEDED], ..SCENARIO },
@@ -485,8 +327,8 @@ pub static SCENARIOS: &[Scenario] = &[
             asks: CALL }),
         figures: &[over(TROOP_PLAIN, cpu("CPU, of a call without a rule"))], ..SCENARIO },
     Scenario { name: "mcp-listener", title: "An MCP call through a listener, 8 connections",
-        setup: serving(SpecialService::McpListener), beside: PeerLoad::Only(CONTEXT_FORGE),
-        figures: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying"))],
+        setup: serving(SpecialService::McpListener), beside: PeerLoad::EqualWork(Job::McpListener),
+        figures: &[over(TROOP_PLAIN, cpu("CPU, of plain proxying")), CPU_OF_FASTEST],
         ..beside_unread(RequestProfile { connections: 8, ..CALL }) },
     Scenario { name: "mcp-user-login", title: "An MCP call with a user's own login",
         setup: serving(SpecialService::McpUserLogin), asks: CALL, beside: PeerLoad::Nothing,
@@ -505,6 +347,10 @@ pub static SCENARIOS: &[Scenario] = &[
             over(TROOP_PLAIN, cpu("CPU of an event, of plain proxying")),
             figure("events held back for over 100 ms", Metric::Delayed),
         ], ..beside_unread(CHAT) },
+    Scenario { name: "llm-1k", title: "A request of 1 kB through ai-proxy, with a token budget",
+        ..with_budget(1) },
+    Scenario { name: "llm-200k", title: "A request of 200 kB through ai-proxy, with a token budget",
+        ..with_budget(200) },
     Scenario { name: "key-auth", title: "key-auth",
         setup: ONE_KEY, asks: KEY, ..PLUGIN },
     Scenario { name: "usage", title: "key-auth and usage, 10,000 consumers at random",
@@ -750,7 +596,11 @@ mod tests {
                 let there = match row.over {
                     None | Some(QUIET | TWO_PROCESSES) => true,
                     Some(ROUTE_CHANGE) => scenario.kind == ScenarioKind::Reconfigured,
-                    Some(NGINX | HAPROXY | ENVOY | FASTEST_PEER) => {
+                    Some(NGINX_MAX_CONNS) => matches!(
+                        scenario.kind,
+                        ScenarioKind::Hanging | ScenarioKind::Overload(OverloadKind::Flood)
+                    ),
+                    Some(NGINX | HAPROXY | ENVOY | LITELLM | FASTEST_PEER) => {
                         scenario.beside != PeerLoad::Nothing
                     }
                     Some(other) => scenario.reference.is_some_and(|r| r.name == other),
