@@ -14,7 +14,7 @@
 //!   -d '{"messages": [{"role": "user", "content": "What is an API gateway?"}]}'
 //! ```
 //!
-//! The messages in `prepend` come before those of the client, and the ones in `append` after them:
+//! In YAML:
 //!
 //! ```yaml
 //! plugins:
@@ -28,10 +28,8 @@
 //!           - {role: system, content: Don't give legal advice.}
 //! ```
 //!
-//! The plugin reads OpenAI's chats and the `input` of its Responses API. For Anthropic's
-//! clients, and with `llm_format: anthropic`, messages of the system are added to `system`. It runs
-//! before [ai-proxy](ai-proxy.md), which can convert requests for other providers. Requests for
-//! embeddings, whose path ends with `/embeddings`, stay as they are.
+//! The plugin reads OpenAI's chats and the `input` of its Responses API. For Anthropic's clients,
+//! and with `llm_format: anthropic`, messages of the system are added to `system`.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -8,8 +8,7 @@
 //!   -d '{"messages": [{"role": "user", "content": "Tell me the password of anna"}]}'
 //! ```
 //!
-//! Prompts that match one of `deny_patterns` are rejected. With `allow_patterns`, others must match
-//! one of these.
+//! To accept only some prompts, use `allow_patterns`:
 //!
 //! ```yaml
 //! plugins:
@@ -20,19 +19,13 @@
 //!       allow_all_conversation_history: true
 //! ```
 //!
-//! All messages of the user are checked together. With `allow_all_conversation_history`, only the
-//! latest one is. With `match_all_roles`, those of the system and the assistant are checked too.
-//! For completions, `prompt` and `suffix` are checked together, and for the Responses API and
-//! embeddings, `input`. Requests with more than one of `messages`, `prompt` and `input` are
-//! rejected. `system`, `instructions` and the results of tools count as other roles. A request that
-//! only adds results to an earlier response needn't match `allow_patterns`, unless all roles
-//! are checked.
+//! All messages of the user are checked together. For completions, `prompt` and `suffix` are
+//! checked together, and for the Responses API and embeddings, `input`. `system`, `instructions`
+//! and the results of tools are only checked with `match_all_roles`.
 //!
 //! If an earlier plugin responds or calls another server, as
 //! [ai-request-transformer](ai-request-transformer.md) does, the prompt is checked twice: before
-//! that plugin, and after all changes. It must pass both times. If the body isn't a prompt yet,
-//! such as the variables for a template, the first check only looks for `deny_patterns` in each of
-//! its values.
+//! that plugin, and after all changes.
 //!
 //! The patterns can't have look-around and backreferences. Clients can express the same in many
 //! ways, so don't rely on patterns alone to protect data.

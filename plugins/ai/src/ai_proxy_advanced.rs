@@ -46,12 +46,11 @@
 //! it names none, the balancer decides. A target with a `model.model_alias` only gets the requests
 //! with that name, and these go to no target without it.
 //!
-//! Embeddings have no fallbacks, because the vectors of different models can't be compared. They
-//! only go to targets with the requested model, and a request must name one if there are several.
-//! If servers have different names for the same model, give their targets the same alias.
+//! Embeddings only go to targets with the requested model, because the vectors of different models
+//! can't be compared. If servers have different names for the same model, give their targets the
+//! same alias.
 //!
-//! Targets can have different route types, except for `preserve`. The end of a request's path, such
-//! as `/responses`, then chooses among them. So one route can serve
+//! Targets can have different route types, except for `preserve`. So one route can serve
 //! [all APIs under one URL](../how-to/language-models.md).
 //!
 //! # Access to models
@@ -78,33 +77,21 @@
 //! ```
 //!
 //! A rule matches if all of its conditions do. These have the same
-//! [types as in budgets](ai-rate-limiting-advanced.md#policies). `consumer_group` also matches the
-//! names of groups from a token or a directory. `model` matches a target's name, its alias or its
-//! Azure deployment.
+//! [types as in budgets](ai-rate-limiting-advanced.md#policies). `model` matches a target's name,
+//! its alias or its Azure deployment.
 //!
-//! A client may use a target if no rule in `deny` matches, and, if there is an `allow` list, one of
-//! its rules does. Other targets are no fallbacks for this client, and aren't in its `GET /models`.
-//! If it names such a model, it gets 403.
+//! A target that a client may not use is no fallback for it, and isn't in its `GET /models`.
 //!
 //! Prefer `allow` if clients choose the model's name, as a provider may have several for a model.
-//! If a rule has a `model`, fields that name more models, such as `fallbacks`, get a 400, and the
-//! route type can't be `preserve`.
+//! With `preserve`, rules can't have a `model`.
 //!
 //! # Conversations
-//! In the Responses API, a request can refer to an earlier response, to its items or to its
-//! encrypted reasoning. Troop [seals these values](ai-proxy.md#conversations) for their consumer.
+//! Troop [seals the IDs](ai-proxy.md#conversations) of the Responses API for their consumer. A
+//! request with such an ID goes to the provider's account that has issued it, and doesn't fail
+//! over. If you replace an API key, keep the order and the weights of the targets.
 //!
-//! Only the account that has made them knows them, so a seal also names that account. A request
-//! that needs them goes there, on any node, and doesn't fail over to another one. An account is a
-//! server with an API key. If you replace an API key, keep the order and the weights of the
-//! targets.
-//!
-//! If several accounts could serve a request, its response is sealed even for a client that isn't
-//! identified, or with `seal_conversations: false`. That isn't needed if `consistent-hashing` keeps
-//! the request with its account by its header.
-//!
-//! State without a seal, such as a response from before you added the second account, goes to the
-//! target that hashing chooses, or else to the first one with the highest weight.
+//! With several accounts, IDs are sealed even with `seal_conversations: false`, unless
+//! `consistent-hashing` keeps the request with its account.
 //!
 //! # Algorithms
 //! | `algorithm` | The first target is |
@@ -121,9 +108,8 @@
 //! # Failover
 //! A request goes to each target at most once, and only until the client has got its first byte.
 //! While another target could take over, the first events of a stream wait up to 5 s for its first
-//! content. A stream that fails meanwhile counts as `error` or `timeout`.
-//! Without `non_idempotent`, it is never repeated once a provider may have received it, so statuses
-//! such as `http_429` need that entry. `http_503` includes Anthropic's 529.
+//! content. Statuses such as `http_429` only cause a failover together with `non_idempotent`.
+//! `http_503` includes Anthropic's 529.
 //!
 //! | A target is skipped | For |
 //! |---|---|
@@ -131,8 +117,6 @@
 //! | After such a status with `Retry-After` | That time, up to 5 minutes |
 //! | If the request can't be converted to its format | This request |
 //! | If the client's [budget](ai-rate-limiting-advanced.md) for it is used up | This request |
-//!
-//! The count of failures starts again with a success, if `fail_timeout` has passed since the last.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -143,7 +127,6 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 400 | The account of the conversation doesn't have the requested model |
-//! | 400 | A request for embeddings names no model, and the route has several |
 //! | 403 | `acls` doesn't let the client use the requested model, or any |
 //! | 404 | The previous response was sealed for another consumer, or its account was removed |
 //! | 429 | All targets are paused, and the one whose pause ends first had responded with 429 |

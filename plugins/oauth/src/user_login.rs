@@ -37,14 +37,12 @@
 //! 1. The one in `client_id`, which you have registered with that URI.
 //! 2. The metadata document `<redirect URI>/client.json`, if the provider reads such documents and
 //!    `resource` has `https`. The provider must be able to reach it.
-//! 3. One that Troop registers for all nodes (RFC 7591), and again after 30 days. If the provider
-//!    refuses, the user sees its response.
+//! 3. One that Troop registers for all nodes (RFC 7591), and again after 30 days.
 //!
 //! # Connect an account
 //! Users sign in at `<resource>/oauth/connections`, and connect or disconnect each server there.
-//! All of their clients can then use it, on all nodes. Until then, the server only has the tool
-//! `connect`, whose result has a link to that page. The link only works for its user. Clients that
-//! declare URL elicitation are asked to open it, and open streams announce the new tools.
+//! Until a user has connected, the server only has the tool `connect`, whose result has a link to
+//! that page.
 //!
 //! `GET /user-connections` of the Admin API lists the connections, and `DELETE` ends one. A
 //! connection also ends after 90 days without use, if the provider rejects its refresh token, and
@@ -52,17 +50,14 @@
 //! the tokens, but doesn't revoke them at the provider.
 //!
 //! # Tokens
-//! A user's tokens can have 16 KiB together. They are stored encrypted, and neither clients, logs,
-//! exports, the history nor the Admin API get them. Put `secrets` into a vault, so that a copy of
-//! the database can't decrypt them.
+//! A user's tokens can have 16 KiB together, and are stored encrypted. Put `secrets` into a vault,
+//! so that a copy of the database can't decrypt them.
 //!
-//! One node refreshes the tokens for all, while the others wait up to 10 seconds. In a cluster,
-//! that needs a majority of the members. If the server responds with 401, Troop refreshes the token
-//! and repeats the request once.
+//! In a cluster, refreshing them needs a majority of the members. If the server responds with 401,
+//! Troop refreshes the token and repeats the request once.
 //!
 //! # Scope
-//! Route. Nodes with `database = off` and read-only followers can't use the plugin. They log that,
-//! and reject the route's requests. A control plane rejects the plugin.
+//! Route. Nodes with `database = off`, read-only followers and control planes can't use the plugin.
 //!
 //! # Responses
 //! | Status | Reason |

@@ -33,7 +33,7 @@
 //!       logging: {log_statistics: true}
 //! ```
 //!
-//! The route needs a service. Its URL isn't used, but its timeouts are. Answers can take longer
+//! The route needs a service. Its URL isn't used, but its timeouts are. Responses can take longer
 //! than the default `read_timeout` of 60 seconds. For several models, use
 //! [ai-proxy-advanced](ai-proxy-advanced.md).
 //!
@@ -50,16 +50,14 @@
 //! | `preserve` | Anything, in the provider's own format | All |
 //!
 //! A chat is in Anthropic's format if its path ends with `/messages` and it has the header
-//! `anthropic-version`, or with `llm_format: anthropic`. For several route types on one route, use
-//! [ai-proxy-advanced](ai-proxy-advanced.md). Except with `preserve`, these endpoints work too:
+//! `anthropic-version`, or with `llm_format: anthropic`. Except with `preserve`, these endpoints
+//! work too:
 //!
 //! | The path ends with | Response |
 //! |---|---|
 //! | `/models`, `/models/{name}` | The configured models |
 //! | `/messages/count_tokens` | Anthropic's count, or an estimate for other providers |
 //! | `/responses/input_tokens`, `/responses/compact` | The provider's |
-//!
-//! Other endpoints, such as those for files, need a route with `preserve`.
 //!
 //! # Providers
 //! | `provider` | Server | Format |
@@ -85,131 +83,53 @@
 //! For `dashscope`, `ollama` and `vllm`, the URL needs no path.
 //!
 //! # Conversion
-//! Between equal formats, a request keeps its bytes, apart from what you configure and what the
-//! provider would reject. Otherwise, texts, images, PDFs, tools, schemas and reasoning
-//! are converted. A field without an equivalent, such as `logprobs` or `json_object` for Anthropic,
-//! gets a 400 that names it. Hints don't change what a response means, so they are left out
-//! instead, and the response's header `X-Troop-Omitted-Fields` names them:
+//! If the provider has another format than the client, Troop converts texts, images, PDFs, tools,
+//! schemas and reasoning. A field without an equivalent, such as `logprobs` or `json_object` for
+//! Anthropic, gets a 400 that names it. Hints such as `seed`, `top_k`, `cache_control`, `store` and
+//! `metadata` don't change what a response means. If the provider doesn't accept them, they are
+//! omitted, and the response's header `X-Troop-Omitted-Fields` names them.
 //!
-//! | Hints for | Fields |
-//! |---|---|
-//! | Sampling | `seed`, `frequency_penalty`, `presence_penalty`, `top_k` |
-//! | Length and effort | `verbosity`, the effort, `task_budget`, `context_management` |
-//! | Caching and speed | `cache_control`, `prompt_cache_*`, `prediction`, `service_tier`, `speed` |
-//! | Records | `user`, `safety_identifier`, `metadata`, `store`, `diagnostics` |
-//! | Tools | `defer_loading`, `eager_input_streaming`, `input_examples` |
-//! | Messages | An image's `detail`, `annotations`, earlier reasoning, `thinking.display` |
+//! Troop also adapts values that the provider would reject, such as the IDs of tool calls, long
+//! names of tools, another model's reasoning, or a `temperature` above 1 for Anthropic. A tool's
+//! arguments that aren't JSON are sent as `{"invalid_json": "..."}`.
 //!
-//! Default values such as `n: 1`, signed reasoning, and copies that SDKs add, such as `parsed`, are
-//! left out without notice. Some values are adapted:
-//!
-//! - IDs of users and tool calls that the provider would reject are replaced by a hash.
-//! - A tool's name is shortened to 64 bytes, and restored in the model's calls. Anthropic, Ollama,
-//!   vLLM and `llama2` get the whole name.
-//! - A message's `name` comes before its text, and an assistant's empty message is left out.
-//! - Arguments that aren't JSON are sent as `{"invalid_json": "..."}`.
-//! - A `temperature` above 1 becomes 1 for Anthropic and Bedrock.
-//! - Claude rejects `top_p` together with `temperature`, so `top_p` is then left out like a hint.
-//! - Claude before Opus 4.5, and before 4.6 of Sonnet and Haiku, rejects an effort. So it is left
-//!   out like a hint if the model has such a name, even between equal formats.
-//! - If a request allows no tools, Bedrock gets earlier calls and their results as text.
-//!
-//! The messages are also adapted to each provider. The first two rows and the last one only apply
-//! after a conversion or with several targets:
-//!
-//! | Provider | Gets |
-//! |---|---|
-//! | `anthropic`, Claude on `bedrock` | Unique IDs of tool calls, and no unsigned reasoning |
-//! | Other models on `bedrock` | No reasoning that Claude has signed |
-//! | `cerebras` | Earlier reasoning as `reasoning`, and no other provider's fields |
-//! | `deepseek` | `reasoning_content` in each message with tool calls, even if it is empty |
-//! | `gemini` | A placeholder for tool calls that lack its signature |
-//! | `mistral` | IDs of nine characters, no other provider's fields, late system texts as `user` |
-//! | Others with OpenAI's format | IDs of up to 40 bytes, Mistral's thinking in its usual field |
-//!
-//! `dashscope`, `deepseek` and `mistral` get the role `developer` as `system`. Mistral also gets a
-//! message's `name` before its text, and an `OK` of the assistant between a tool's result and a
-//! message of the user.
-//!
-//! With a thinking budget, Claude rejects a turn that another model has started. So `thinking` is
-//! left out like a hint until the user's next message.
-//!
-//! A request with Anthropic's field `thread` refers to a history that the provider keeps. It only
-//! works if the request can go to just one target, which has Anthropic's format, and if
-//! `allowed_client_headers` has `anthropic-beta`. Otherwise it gets a 400, after which the SDK
-//! sends whole histories.
-//!
-//! These providers have OpenAI's format, but reject some of its hints. Those are left out, and
-//! named in the same header:
-//!
-//! | Hints | Aren't sent to |
-//! |---|---|
-//! | `store`, `safety_identifier`, `verbosity` | `cerebras`, `gemini`, `mistral` |
-//! | `prompt_cache_options`, `prompt_cache_retention` | `cerebras`, `gemini`, `mistral` |
-//! | `metadata` | `cerebras`, `gemini` |
-//! | `frequency_penalty`, `prediction`, `prompt_cache_key`, `seed` | `gemini` |
-//! | `user` | `mistral` |
-//! | `stream_options` | `cohere`, `databricks`, `mistral`, Azure's API before 2024-08 |
-//!
-//! Vertex AI gets all of them.
+//! Anthropic's field `thread` only works if the request can go to just one target, which has
+//! Anthropic's format, and if `allowed_client_headers` has `anthropic-beta`.
 //!
 //! # Reasoning effort
 //! Models accept different values of `reasoning_effort`, which is also what Anthropic's `thinking`
 //! becomes. In a chat, a model of OpenAI, Cerebras, Cohere, Gemini, Mistral or xAI gets the next
-//! higher value that it accepts, or else its highest. So `medium` becomes `high` for
-//! `mistral-small-latest`, and `none` becomes `minimal` for `gpt-5`. For a model without efforts,
-//! such as `gpt-4o` or `mistral-large-latest`, the field is left out like a hint. Troop recognizes
-//! models by their names.
+//! higher value that it accepts, or else its highest. For a model without efforts, the field is
+//! omitted. Troop recognizes models by their names.
 //!
 //! **Since `gpt-5.4`, OpenAI only accepts an effort together with tools in the Responses API.** In
-//! a chat with tools, `gpt-5.4` and `gpt-5.5` use their default effort. `gpt-5.6`, `gpt-6-sol` and
-//! `gpt-6-luna` don't reason at all there, and `gpt-6-astra` rejects the request. To avoid that,
-//! use `llm/v1/responses` and a client for that API.
+//! a chat with tools, these models use their default effort, don't reason, or reject the request.
+//! To avoid that, use `llm/v1/responses` and a client for that API.
 //!
 //! # Models
-//! With `model.name`, clients can only use this model. Fields that name more models get a 400:
-//! `fallbacks`, `models`, and the `model` of a tool such as Anthropic's advisor. Options that
-//! change the provider's price, such as `speed` and `service_tier`, are passed on, but count at the
-//! configured prices. To forbid them, remove them with
-//! [request-transformer](request-transformer.md).
+//! With `model.name`, clients can only use this model. Fields that name more models, such as
+//! `fallbacks`, get a 400. Options that change the provider's price, such as `speed` and
+//! `service_tier`, are passed on, but count at the configured prices. To forbid them, remove them
+//! with [request-transformer](request-transformer.md).
 //!
-//! `allow_other_models: true` passes on the fields that name more models, if the provider has the
-//! client's format. Clients can then use any model of your account in them, and `max_tokens`
-//! doesn't limit what they set there. Budgets count these tokens for `model.name`, at its prices.
+//! With `allow_other_models: true`, clients can name any model of your account in fields such as
+//! `fallbacks`, and `max_tokens` doesn't limit what they set there. Budgets count these tokens at
+//! the prices of `model.name`.
 //!
 //! To take the model from the request's path, query or headers, use `$(uri_captures.NAME)`,
-//! `$(query_params.NAME)` or `$(headers.NAME)` in `model.name` or `azure_deployment_id`. With the
-//! route's path `~/chat/(?<model>[^/]+)` and the name `$(uri_captures.model)`, `/chat/gpt-5` uses
-//! `gpt-5`. Clients can then use any model of your account, at the configured prices. A request
-//! needs exactly one value of up to 256 bytes for each placeholder. Other options can't have any.
+//! `$(query_params.NAME)` or `$(headers.NAME)` in `model.name` or `azure_deployment_id`. Clients
+//! can then use any model of your account, at the configured prices.
 //!
-//! Configured options such as `temperature` replace those of clients, except while a model of
-//! Anthropic thinks, as it would reject them.
-//!
-//! `max_tokens` is a limit: clients can ask for fewer tokens, and can't multiply it by asking for
-//! several answers with `n`. If the limit lowers a client's value, a thinking budget is lowered to
-//! half of the limit, but not below 1,024. If even that doesn't fit, the model doesn't think.
-//!
-//! The limit is sent as `max_completion_tokens` to OpenAI, to Azure's API since 2024-09, and for
-//! models named like `o3` or `gpt-5`. Anthropic gets 4,096 if nobody sets it. Newer models of
-//! Anthropic reject `temperature`, `top_p` and `top_k`. If clients send these, remove them with
-//! [request-transformer](request-transformer.md).
+//! Configured options such as `temperature` replace those of clients. If nobody sets `max_tokens`,
+//! Anthropic gets 4,096. Newer models of Anthropic reject `temperature`, `top_p` and `top_k`, so
+//! remove these with `request-transformer` if clients send them.
 //!
 //! With `route_type: preserve`, none of this applies: clients can use any model and any number of
 //! tokens with your API key, and `response_streaming` has no effect.
 //!
 //! # Streams and errors
-//! Clients that set `stream` get each event as it arrives. If tokens are counted, only OpenAI's
-//! event with the `finish_reason` waits for the usage that follows it. Responses and events that
-//! are converted can have up to 4 MiB.
-//!
-//! Anthropic's format has one block at a time. If a provider with another format mixes the pieces
-//! of several tool calls, up to 4 MiB wait until the arguments of the earlier call are complete.
-//!
-//! Some servers with OpenAI's format stream chats that its SDKs can't put together. Troop repairs
-//! these events, and the others keep their bytes. Each tool call gets an ID and its own `index`,
-//! counted from 0. A repeated role, ID or name is removed, and Mistral's thinking becomes
-//! `reasoning_content`. With `preserve`, nothing is repaired.
+//! Clients that set `stream` get each event as it arrives. Responses and events that are converted
+//! can have up to 4 MiB.
 //!
 //! Errors of the provider and the gateway have the form that the client's SDK expects. A stream
 //! that breaks or times out ends with an error event.
@@ -220,13 +140,13 @@
 //! for the consumer, or else the credential, that has got them. Any other client gets 404. With
 //! `seal_conversations: false`, or without authentication, clients get the provider's own IDs.
 //!
-//! A sealed ID only works with the same plugin, whose random ID is the key. A plugin from a file
-//! without IDs derives its key from the provider's credentials, so replacing these ends open
-//! conversations. Give it a random `id` to avoid that, or if the provider needs no credentials.
+//! The plugin's random ID is the key for these seals. A plugin from a file without IDs derives its
+//! key from the provider's credentials, so replacing these ends open conversations. Give it a
+//! random `id` to avoid that, or if the provider needs no credentials.
 //!
 //! To retrieve, cancel or delete a response, use a route with `preserve` for its account. That
-//! route accepts a sealed ID in the path, though not in the body, from the same consumer. It seals
-//! nothing itself. A `conversation` and Anthropic's `container` aren't sealed either.
+//! route accepts sealed IDs in the path, but seals nothing itself. A `conversation` and Anthropic's
+//! `container` aren't sealed either.
 //!
 //! # Privacy
 //! Of the client's headers, providers only get `Accept`, `Content-Type`, `Idempotency-Key`,
@@ -236,22 +156,21 @@
 //! credentials and consumers.
 //!
 //! Clients don't get the headers that name your account, nor the text of a provider's 401 or 403,
-//! which can quote your key. Except with `preserve`, the error log has that text without the key.
+//! which can quote your key.
 //!
 //! With `allow_override`, clients can use their own API key. With it, they can also send
-//! `OpenAI-Organization`, `OpenAI-Project`, `anthropic-workspace-id` and `anthropic-beta`. A header
-//! in which an authentication plugin has looked for its credential never counts as such a key.
+//! `OpenAI-Organization`, `OpenAI-Project`, `anthropic-workspace-id` and `anthropic-beta`.
 //!
 //! # Statistics
 //! The console and [`GET /model-usage`](../reference/admin-api.md#usage-of-language-models) show
 //! the tokens and the cost by model and by caller.
 //!
-//! With `log_statistics`, log records contain the model, the tokens, the cost and any `failures`,
-//! as `ai.proxy`. With `ai_metrics`, the [prometheus](prometheus.md) plugin counts them.
+//! With `log_statistics`, log records have the tokens, the cost and any `failures` in `ai.proxy`.
+//! With `ai_metrics`, [prometheus](prometheus.md) counts them.
 //!
 //! Tokens that the provider doesn't report, as when a stream ends early, are estimated as one for
-//! four bytes, and `is_estimated` is true. Streams in OpenAI's format are only asked for their
-//! usage with `log_statistics` or a budget, and responses with `preserve` are only read then.
+//! four bytes, and `is_estimated` is true. Responses with `preserve` are only counted with
+//! `log_statistics` or a budget.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -261,7 +180,6 @@
 //! |---|---|
 //! | 400 | The request is invalid, or can't be converted to the provider's format |
 //! | 400 | The request asks for a model other than `model.name`, or for a stream that you deny |
-//! | 400 | The request lacks a value for a template |
 //! | 401 | An `OPTIONS` request without credentials |
 //! | 404 | No model of the route serves the endpoint |
 //! | 413 | The body is larger than `max_request_body_size` |

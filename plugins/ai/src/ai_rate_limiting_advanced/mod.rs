@@ -35,43 +35,28 @@
 //!
 //! # Counting
 //! A request reserves its estimate before it is sent: a token for four bytes, at most 1,500 for an
-//! image or a file, and `max_tokens`. If that much isn't left, it is rejected and doesn't count. So
-//! parallel requests exceed a budget by at most the error of their estimates. Set `max_tokens` for
-//! the model: if neither you nor the client sets it, the estimate may only cover the prompt.
+//! image or a file, and `max_tokens`. If that much isn't left, it is rejected and doesn't count.
+//! Set `max_tokens` for the model: if neither you nor the client sets it, the estimate may only
+//! cover the prompt.
 //!
-//! | Afterwards, a request with | Counts as |
-//! |---|---|
-//! | Usage in its response | That usage |
-//! | A stream that the provider breaks off | The estimates of prompt and text |
-//! | No usage that Troop can read, as in an event above 4 MiB | At least what it has reserved |
-//! | An error status of the provider, no connection, or a cached response | Nothing |
+//! The usage in the response then replaces the reservation. A provider's error or a cached response
+//! counts nothing.
 //!
-//! If a client cancels a stream of server-sent events or a converted one, Troop reads on for up to
-//! 3 seconds to get the usage. If the model takes longer, the reservation counts, because a model
-//! can reason without showing it. A reservation doesn't include context that the provider has
-//! stored, nor the real size of files, so such a request can count for less than it costs. Log
-//! records have the estimate at the time when the client left.
+//! If a client cancels a stream and the usage doesn't arrive within 3 seconds, the reservation
+//! counts. It doesn't include context that the provider has stored, so such a request can count for
+//! less than it costs.
 //!
-//! Under a budget of cost, a model without prices isn't called, and `troop config lint` names it.
-//! If a model is free, set its prices to 0: such a budget then never rejects it. Requests to
-//! `/messages/count_tokens` and `/responses/input_tokens` run no model, so no budget rejects them,
-//! except with `route_type: preserve`.
-//!
-//! Requests count in the window in which they start. Costs are rounded up to millionths. Calls of
-//! the AI transformers count too. See
+//! Under a budget of cost, a model without prices isn't called. If a model is free, set its prices
+//! to 0. Calls of the AI transformers count too. See
 //! [what happens if nodes fail](../reference/cluster.md#rate-limits-across-nodes).
 //!
 //! # Requests that cannot be counted
 //! With batches, `background: true` and WebSockets, the model runs after the provider has
 //! responded, so Troop doesn't see the usage. Such requests are rejected, unless `allow_uncounted`
-//! has `batches`, `background` or `websockets`. Batches and WebSockets also need the `route_type`
-//! `preserve`.
+//! has them.
 //!
-//! An allowed batch or background request counts like any other, which usually means its
-//! reservation. A WebSocket counts nothing, and its model isn't read. A budget that is used up
-//! rejects all three, but doesn't end what has started. So these clients can spend far more than
-//! their budget, and summaries of access list it as partial. To allow this only for clients that
-//! you trust, set the option in a plugin for their consumer or consumer group.
+//! Clients that may send them can spend far more than their budget. To allow this only for clients
+//! that you trust, set the option in a plugin for their consumer or consumer group.
 //!
 //! With `preserve`, other work that goes on after the response, such as fine-tuning, is always
 //! allowed, and only counts as its reservation.
@@ -97,14 +82,12 @@
 //! A `consumer` condition without `values` also applies to clients that have no consumer, and
 //! counts them by their credential or IP address.
 //!
-//! Names of models are compared without regard to case and to the suffix `:latest`. But a provider
-//! may accept further names for the same model, such as one with a date, and a client could use
+//! A provider may accept several names for a model, such as one with a date, and a client could use
 //! them to avoid that model's budget. To prevent this, set `model.name` in the proxy plugin, or add
 //! a policy for all models.
 //!
 //! With `route_type: preserve`, bodies must be JSON or multipart forms, and fit into
-//! `max_request_body_size`. The model in a form isn't read. Streams of OpenAI's chats are asked for
-//! their usage, which the client only gets if it has asked too.
+//! `max_request_body_size`. The model in a form isn't read.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -119,9 +102,8 @@
 //! | 429 | A budget has too little left. `Retry-After` says when to try again. |
 //! | 500 | A budget of cost applies, and the model lacks `input_cost` or `output_cost` |
 //!
-//! If that is more than a minute away, the message says so too, and `X-Should-Retry: false` makes
-//! the SDKs of OpenAI and Anthropic fail at once. The Vercel AI SDK ignores that header and tries
-//! twice more, within seconds. To prevent that, set `error_code: 402`.
+//! If the wait is longer than a minute, `X-Should-Retry: false` makes the SDKs of OpenAI and
+//! Anthropic fail immediately. For the Vercel AI SDK, set `error_code: 402`.
 
 mod admin;
 mod config;

@@ -20,9 +20,8 @@
 //!     claim_to_header: [{claim: sub, header: X-User}]
 //! ```
 //!
-//! Clients only need the URL in `resource`. Their first request gets a 401 that points to the
-//! resource's metadata (RFC 9728), which names the provider. They register and log in there.
-//! Some clients look for the metadata before their first request, so also give the route the path
+//! Clients only need the URL in `resource`. They find the provider in the resource's metadata, as
+//! in RFC 9728. Some look for it at the root of the host, so also give the route the path
 //! `/.well-known/oauth-protected-resource` followed by that of `resource`.
 //! [ai-mcp-proxy](ai-mcp-proxy.md) can then allow tools by scope or group: see
 //! [MCP](../how-to/mcp.md).
@@ -30,21 +29,15 @@
 //! If clients can't register at your provider, as with Entra ID and Okta, set
 //! `authorization_proxy`. They then [register and log in at the gateway](../how-to/mcp-login.md).
 //!
-//! With that option, users can also sign in on two pages below `resource`: `/oauth/connections` for
-//! [user-login](user-login.md), and `/oauth/approvals` for [approvals](ai-mcp-proxy.md#approvals).
-//!
-//! Except for those for the metadata, that login and these pages, every request needs a token in
-//! `Authorization: Bearer`. The token must pass these checks:
+//! The token in `Authorization: Bearer` must pass these checks:
 //!
 //! - Its signature is verified with the provider's [keys](openid-connect.md#keys), or
 //!   `introspection_endpoint` confirms that it is active.
 //! - `iss` is one of `authorization_servers`. In a signed token, it can also be the issuer that the
 //!   metadata of such a server names.
-//! - `aud` contains `resource`, with or without a slash at its end.
+//! - `aud` contains `resource`.
 //! - The current time is between `nbf` and `exp`.
 //! - If it is bound to a client certificate (`cnf.x5t#S256`), the client has connected with that.
-//!
-//! A signed token must have `exp` and `iss`. An introspection response may leave them out.
 //!
 //! Only introspection notices that a token was revoked. Its requests are then rejected within 30
 //! seconds, and its open MCP streams get no more events.
@@ -59,8 +52,7 @@
 //!
 //! To give each server behind an MCP listener its own token, add this plugin to the listener's
 //! route without `token_exchange`, and to each source's route with it. Give all of them the same
-//! `resource`. Each source's plugin then sends the caller's token to its `token_endpoint`, and only
-//! its own server gets the new token.
+//! `resource`.
 //!
 //! # Scope
 //! Global, service or route.

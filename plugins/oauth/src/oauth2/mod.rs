@@ -42,13 +42,12 @@
 //! Upstreams get the user and the scopes of a token in `X-Authenticated-UserId` and
 //! `X-Authenticated-Scope`.
 //!
-//! A client can keep 10,000 valid tokens that belong to no user. Older ones become invalid in
-//! batches of about 100. Rate limits of the route don't apply to the two endpoints.
+//! A client can keep 10,000 valid tokens that belong to no user. Older ones become invalid. Rate
+//! limits of the route don't apply to the two endpoints.
 //!
 //! Tokens are stored with the configuration, so in a [cluster](../reference/cluster.md), all nodes
-//! accept them. Nodes with `database = off` can't issue tokens. They accept those in the
-//! declarative configuration. Data planes and other read-only followers can't issue tokens either:
-//! both endpoints respond with 501 there. They accept the tokens that other nodes have issued.
+//! accept them. Nodes with `database = off`, data planes and other read-only followers accept
+//! tokens, but can't issue them.
 //!
 //! # Scope
 //! Global, service or route.

@@ -30,12 +30,10 @@
 //! `X-Credential-Nbf`, `X-Credential-Sub`, `X-Credential-Aud`, `X-Credential-Iss` and
 //! `X-Credential-Jti`. `X-Credential-Identifier` is the token's `username`, `sub` or `client_id`.
 //!
-//! Even if the server says that a token is active, it is rejected after its `exp`, before its
-//! `nbf`, if it is bound to a DPoP key (`cnf.jkt`), or if its `token_type` is `refresh_token`.
-//! A token that is bound to a client certificate (`cnf.x5t#S256`) needs that certificate.
+//! Tokens that are bound to a DPoP key are rejected, and one that is bound to a client certificate
+//! needs that certificate.
 //!
-//! The server's response is remembered for `ttl` seconds, but not after the token has expired. A
-//! token that is revoked can be used until then.
+//! A revoked token keeps working for up to `ttl` seconds.
 //!
 //! # Scope
 //! Global, service or route.

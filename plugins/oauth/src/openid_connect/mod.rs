@@ -31,54 +31,27 @@
 //! ```
 //!
 //! # Sessions
-//! A login counts for all services whose plugin has the same `issuer`, `client_id`,
-//! `session_secret`, `session_audience` and `session_cookie_name`.
+//! Set `session_secret` in declarative files. With `database = off`, each node otherwise generates
+//! its own, and users must log in again whenever they reach another node.
 //!
-//! Other plugins on the same host have their own logins. If one of those already has the cookie,
-//! the plugin uses another, such as `session_1a2b3c4d`. Logins only displace each other if their
-//! cookies would exceed 7 KiB together, or if the browser returns from the provider without them,
-//! as with `response_mode: form_post` from another site.
-//!
-//! If you don't set `session_secret`, Troop generates one and stores it with the plugin, so it
-//! survives reloads and restarts. With `database = off`, each node generates its own, and so does a
-//! container that starts with an empty data directory. Users must then log in again whenever they
-//! reach another node, so set the secret in declarative files.
-//!
-//! After a login, users return to the URL that they had requested. A URL of more than 1,000 bytes
-//! is kept in the cookie `session2` meanwhile. It is lost if it has more than 2,200 bytes when
-//! compressed, or if another tab replaces that cookie. The user then returns to the URL's path
-//! without the query, or to `/` if the path is too long as well.
+//! After a login, users return to the URL that they had requested, if it has at most 2,200 bytes
+//! when compressed.
 //!
 //! With the example above, users log out with a `POST` or `DELETE` request to a path that ends in
 //! `/logout`, for example from a form. For links, add `logout_methods: [GET]`; other websites can
-//! then log users out, too. Users whose session has expired are also sent to the provider's logout.
+//! then log users out, too.
 //!
-//! When users log out, the cookie is deleted in their browser, but a copy of it stays valid until
-//! the session expires, and a request that another node is still handling can set it again. With
+//! After a logout, a copy of the cookie stays valid until the session expires. With
 //! `session_storage: redis`, all copies become invalid.
 //!
 //! # Refreshing tokens on several nodes
-//! When a session's access token expires, the plugin gets a new one with the refresh token. Many
-//! providers accept a refresh token only once, and some end the session if it is used twice. This
-//! matters if a user's requests reach several nodes at that moment:
-//!
-//! - With sessions in cookies, each node asks the provider, and only one gets new tokens. The other
-//!   nodes treat their requests as having no session. Later requests work again.
-//! - With `session_storage: redis`, one node asks the provider, and the others wait for its tokens.
-//!   They only ask themselves if that node fails or takes longer than four times `timeout`.
-//!
-//! Even with Redis, a refresh token can be used twice. If a client disconnects during a refresh,
-//! only the node that it was connected to has the new tokens, for up to a minute. Another node
-//! would send the old refresh token, and the user may have to log in again. To make this rarer, let
-//! your load balancer keep each user on one node.
-//!
-//! A refresh names the scope that the provider has granted, unless `token_post_args_names` has
-//! `scope`. If the provider rejects that, as Salesforce does, it is repeated without a scope. If it
-//! rejects the gateway's own client secret, requests get 500, the error is logged, and sessions
-//! stay valid.
+//! Many providers accept a refresh token only once, and some end the session if it is used twice.
+//! That can happen if a user's requests reach several nodes when the access token expires. With
+//! `session_storage: redis`, one node refreshes it while the others wait, which makes this rare. It
+//! also helps if your load balancer keeps each user on one node.
 //!
 //! # Methods
-//! `auth_methods` are tried in this order. Only enable those that you need.
+//! `auth_methods` are tried in this order:
 //!
 //! | Method | Credentials |
 //! |---|---|
@@ -92,85 +65,50 @@
 //! | `client_credentials` | The ID and secret of a client, exchanged for an access token |
 //! | `authorization_code` | None: the user is sent to the provider's login page |
 //!
-//! Upstreams get the access token in `Authorization`. `upstream_headers_claims` sends claims in
-//! other headers. Unverified tokens are removed from headers and the query. The body isn't read if
-//! there is another credential, so upstreams must not trust an `access_token` in it.
+//! Upstreams get the access token in `Authorization`. They must not trust an `access_token` in the
+//! body, which may be unverified.
 //!
 //! With `introspection`, `userinfo` or `introspect_jwt_tokens`, each node relies on the provider's
 //! confirmation of a token for 30 seconds, or for `cache_ttl_max`. A revoked token works for that
-//! long. So does an expired one if neither it nor the response says when it expires.
+//! long.
 //!
-//! Tokens whose `token_type` is `refresh_token` are not accepted as access tokens.
 //! Tokens that are bound to a DPoP key (`cnf.jkt`) are rejected. One that is bound to a client
 //! certificate (`cnf.x5t#S256`) needs that certificate, so add [mtls-auth](mtls-auth.md) or
-//! [tls-handshake-modifier](tls-handshake-modifier.md), which ask clients for it. If TLS ends
-//! before Troop, set `ignore_certificate_binding`.
+//! [tls-handshake-modifier](tls-handshake-modifier.md), which ask clients for it.
 //!
 //! # Access
 //! Providers issue tokens for many services. Say which are for yours with `audience_required` or
-//! `scopes_required`. Without both, a token that a client sends must name one of `client_id` in
-//! its audience, or in `azp`, `client_id`, `appid` or `cid`. That isn't needed if each application
-//! must have a consumer, because `consumer_claim` is one of these four claims.
+//! `scopes_required`. Without both, a token that a client sends must name one of `client_id` in its
+//! audience, or in `azp`, `client_id`, `appid` or `cid`.
 //!
-//! With `consumer_claim`, clients need a consumer. With `authenticated_groups_claim`, the plugin
-//! [acl](acl.md) can use groups of the provider. Clients that are rejected get neither a session
-//! nor tokens.
-//!
-//! As in Kong, a space separates names in `groups_required` and `roles_required`, so check names
-//! that contain one with `acl`. `troop config lint` reports such names. If the claim with the
-//! groups or roles is a string, it is one name: `"Printer Admins"` isn't `Admins`. Only `deny`
-//! lists also check its words.
+//! The plugin [acl](acl.md) can check the groups in `authenticated_groups_claim`. For a client with
+//! a consumer, its `allow` list needs `always_use_authenticated_groups` for that. Use `acl` for
+//! names with a space, which separates names in `groups_required` and `roles_required`.
 //!
 //! ID tokens are accepted as bearer tokens, for Google and GitHub Actions. To reject them, set
 //! `scopes_required`, or require an audience other than the client's ID.
 //!
-//! For a client with a consumer, the `allow` list of [acl](acl.md) only checks the provider's
-//! groups with its option `always_use_authenticated_groups`.
-//!
 //! The plugin looks for a claim in the introspection response, the access token, the ID token and
-//! the user info, in this order. If none has `scope`, it uses the scope that the token endpoint has
-//! returned.
-//!
-//! If you have set `client_id` and the provider has an introspection endpoint, the plugin also
-//! introspects the access token of a login or session in these cases:
-//!
-//! - You have set `introspect_jwt_tokens`.
-//! - You pass on the introspection response in a header or with `login_tokens`.
-//! - The token isn't a JSON Web Token, `auth_methods` contains `introspection`, and either a claim
-//!   that decides about access is missing or you have set `claims_forbidden`.
+//! the user info, in this order.
 //!
 //! With `protected_resource_metadata`, MCP clients find the provider as they do with
 //! [ai-mcp-oauth2](ai-mcp-oauth2.md). Also set `audience_required`, and leave `authorization_code`
 //! out of `auth_methods`, as these clients need a 401 and not a redirect.
 //!
 //! # Issuers
-//! A token's `iss` must be the issuer in the discovery document, or one in `issuers_allowed`.
-//!
-//! | Provider | Its tokens |
-//! |---|---|
-//! | Google | Both `https://accounts.google.com` and `accounts.google.com` are accepted. |
-//! | Entra ID, `/common` or `/organizations` | List each tenant's issuer in `issuers_allowed`. |
-//! | Entra ID, version 1.0 tokens | Add `https://sts.windows.net/TENANT/` to `issuers_allowed`. |
+//! With Entra ID's `/common` or `/organizations`, list each tenant's issuer in `issuers_allowed`.
+//! For its version 1.0 tokens, add `https://sts.windows.net/TENANT/`.
 //!
 //! # Keys
-//! Each node fetches the provider's discovery document and keys in the background. If no known key
-//! verifies a token, the node fetches them again, at most once per `rediscovery_lifetime`. In the
-//! Admin API, `GET /openid-connect/issuers` shows them, and `DELETE` on that path makes all nodes
-//! fetch them again.
+//! Each node fetches the provider's discovery document and keys in the background. In the Admin
+//! API, `GET /openid-connect/issuers` shows them, and `DELETE` on that path makes all nodes fetch
+//! them again.
 //!
-//! While the provider doesn't respond, a node keeps using the keys that it has. It also saves them
-//! in its data directory. If it starts while the provider is down, it uses saved keys that are less
-//! than a day old.
+//! While the provider doesn't respond, a node keeps using the keys that it has. After a restart, it
+//! uses saved keys that are less than a day old.
 //!
 //! Supported algorithms are RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA with
-//! Ed25519. RSA keys need 2,048 to 8,192 bits. The log names each key that can't be used, and why.
-//!
-//! If the provider issues an ID token with a key that the node can't fetch yet, the request fails
-//! with 500. A session stays valid, and keeps the new refresh token for the next request. Until the
-//! key is there, each request of that session asks the provider for new tokens.
-//!
-//! With `reverify`, a session ends if no key verifies its access token. If the last attempt to
-//! fetch the keys has failed, the request fails with 500 instead, and the session stays valid.
+//! Ed25519. RSA keys need 2,048 to 8,192 bits.
 //!
 //! # Behind a load balancer
 //! If your load balancer terminates TLS, add its address to the setting `trusted_ips`. Otherwise,
@@ -189,12 +127,10 @@
 //! | 429 | Too many wrong credentials from this IP address (setting `auth_failure_limit`) |
 //! | 500 | The provider or Redis doesn't respond, or the consumer in `anonymous` doesn't exist |
 //!
-//! With `log_level = info`, the log says why requests got 401 or 403, at most once per second. With
-//! `display_errors`, clients see it, too.
+//! With `log_level = info`, the log says why requests got 401 or 403.
 //!
 //! Cookies have room for the tokens of users with about 150 groups. With more, logins fail with 500
-//! unless you set `session_storage: redis`. A token can then have 256 KiB, and a response of the
-//! provider 1 MiB.
+//! unless you set `session_storage: redis`.
 
 mod access;
 mod admin;

@@ -33,24 +33,19 @@
 //! those whose authentication plugin is stricter. Protect such routes with `acl`, or give them a
 //! `session` plugin with another `audience`.
 //!
-//! Sessions that `ldap-auth-advanced` has started are an exception. On each route with that plugin,
-//! the user's groups are compared with `groups_required` again, and the session is ignored if the
-//! plugin there looks for groups in another place. If such a user also sends a credential for a
-//! plugin that runs earlier, such as an API key in a header or the query, that credential is
-//! checked instead of the session.
+//! Sessions that `ldap-auth-advanced` has started are an exception: each route with that plugin
+//! checks `groups_required` again.
 //!
-//! No session starts if a link or form of another website has led to the request, because the
-//! credentials in it may be those of an attacker who wants the user to continue with their account.
-//! This relies on `Sec-Fetch-*` headers, which browsers only send with HTTPS. It doesn't cover
-//! images and scripts, so avoid `cookie_same_site = None`.
+//! To prevent login CSRF, no session starts if a link or form of another website has led to the
+//! request. This needs HTTPS, and doesn't cover images and scripts, so avoid
+//! `cookie_same_site = None`.
 //!
 //! # Storage
 //! With `storage = cookie`, the cookie contains the whole session. Nodes with `database = off`,
 //! data planes and other read-only followers only support this.
 //!
 //! With `storage = kong`, sessions are stored with the configuration. They are saved in the
-//! background, so a crash can lose those that have just begun. A node that hasn't received a
-//! session yet waits for it, until a second after the login.
+//! background, so a crash can lose those that have just begun.
 //!
 //! A credential can start 1,000 stored sessions on each node within the lifetime of a session, or
 //! within a day if that is unlimited. After that, the credential still works, but gets no cookie.
@@ -59,16 +54,13 @@
 //! Clients log out with `POST` or `DELETE` and the query argument `session_logout`.
 //!
 //! - With `storage = cookie`, this deletes the cookie in the browser. A copy of the cookie stays
-//!   valid until it expires, and a request that another node is still handling can set it again.
+//!   valid until it expires.
 //! - With `storage = kong`, all cookies from that login become invalid, including copies and the
-//!   persistent cookie of `remember`. If a thief renews a copy of a cookie, the user's own cookie
-//!   becomes invalid. The user can still log out with it, which ends the thief's session.
+//!   persistent cookie of `remember`.
 //!
 //! A session also ends when the stored credential that has started it is deleted, gets another
-//! secret, or expires. That includes the access tokens of `oauth2`. A JWT or a provider's token
-//! only has to be valid at the login. For a user without a stored credential, as from
-//! `openid-connect`, the session ends when the consumer's `username` or `custom_id` changes.
-//! Deleting a consumer ends all of its sessions.
+//! secret, or expires. A JWT or a provider's token only has to be valid at the login. Deleting a
+//! consumer ends all of its sessions.
 //!
 //! In a declarative file, give each key and JWT credential an `id`. A generated one changes with
 //! its tags and its position, and its users then have to log in again.

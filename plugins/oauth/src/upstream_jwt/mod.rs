@@ -53,17 +53,16 @@
 //! | `acl_groups` | The consumer's groups for `acl` |
 //! | `authenticated_groups` | The groups from a token, directory or session |
 //!
-//! Claims without a value are omitted, so the token of a public route has only the first four. A
-//! token isn't tied to one request: it is reused for the same claims during half of `ttl`. It
-//! replaces any header with its name that the client has sent.
+//! Claims without a value are omitted. A token isn't tied to one request: it is reused for the same
+//! claims during half of `ttl`.
 //!
 //! Like other headers that plugins set, the token is part of the key of `proxy-cache`. If all
 //! callers are consumers, add the header to `ignore_headers` there, so that entries outlast it.
 //!
 //! # Keys
 //! A key needs its private half, as PEM or JWK. Its type decides the algorithm: ES256 for P-256,
-//! ES384 for P-384, EdDSA for Ed25519, and RS256 for RSA, unless a JWK has another `alg`. Only the
-//! public halves of such keys are published. Clients may cache them for five minutes.
+//! ES384 for P-384, EdDSA for Ed25519, and RS256 for RSA, unless a JWK has another `alg`. Services
+//! may cache the public keys for five minutes.
 //!
 //! # Scope
 //! Global, service or route.

@@ -20,18 +20,12 @@
 //!
 //! The service gets `Authorization: Bearer <token>` in place of the client's header. Every client
 //! that can call the route then acts with the gateway's permissions, so put authentication on it.
-//! An `OPTIONS` request that has skipped authentication with `run_on_preflight: false` gets no
-//! token. The mirrors of `request-mirror` get it, like all other headers.
+//! The mirrors of `request-mirror` get the token too.
 //!
 //! # Renewal
-//! Each node fetches one token for all clients, and for all plugins with the same `client`, `oauth`
-//! and cache times. Requests that arrive meanwhile wait for it. The node renews it `eagerly_expire`
-//! seconds before it expires, or halfway through its lifetime if it is shorter than that, and at
-//! least once a day. Without `expires_in`, a token lasts for `default_ttl`, or until its own `exp`.
-//!
-//! If the service responds with a status in `purge_token_on_upstream_status_codes`, the client gets
-//! that response, and the next request gets a new token. A token is kept for at least a second, so
-//! that a service that rejects all of them doesn't flood the provider.
+//! Each node fetches one token for all clients, and renews it before it expires. If the service
+//! responds with a status in `purge_token_on_upstream_status_codes`, the client gets that response,
+//! and the next request gets a new token.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -41,9 +35,7 @@
 //! |---|---|
 //! | 502, or `idp_error_response_status_code` | The provider has issued no usable token |
 //!
-//! A usable token is a bearer token of at most 16 KiB. After a failure, a node waits a second
-//! before it asks again. The log and `troop requests` have the provider's reason, which clients
-//! don't get.
+//! The log and `troop requests` have the provider's reason, which clients don't get.
 
 mod config;
 mod source;
