@@ -26,8 +26,7 @@
 //! identifies no consumer. It runs after `ip-restriction` and `acl`, and before rate limits.
 //!
 //! # What the server gets
-//! These headers replace any that the client has sent. The path is the one that was used for
-//! routing, in which dot segments are resolved.
+//! These headers replace any that the client has sent.
 //!
 //! | Header | Value |
 //! |---|---|

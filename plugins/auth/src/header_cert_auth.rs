@@ -10,8 +10,6 @@
 //! curl http://localhost:8001/consumers -d username=client.test
 //! ```
 //!
-//! Or in YAML:
-//!
 //! ```yaml
 //! plugins:
 //! - name: header-cert-auth

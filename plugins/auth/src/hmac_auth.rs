@@ -39,7 +39,7 @@
 //! other headers that matter.
 //!
 //! To protect the body, set `validate_request_body`. Clients must then send and sign
-//! `Digest: SHA-256=...`. Requests without a body don't need it. The maximum size is 8 MiB.
+//! `Digest: SHA-256=...`.
 //!
 //! # Scope
 //! Global, service or route.

@@ -19,23 +19,15 @@
 //!     secret: my-secret
 //! ```
 //!
-//! Clients then send tokens that are signed with `my-secret` and contain the claim
-//! `"iss": "my-app"`:
-//!
-//! ```sh
-//! curl http://localhost:8000/demo/status -H "Authorization: Bearer $TOKEN"
-//! ```
+//! Clients then send `Authorization: Bearer TOKEN`, with a token that is signed with `my-secret`
+//! and contains the claim `"iss": "my-app"`.
 //!
 //! Instead of a secret, a credential can have a public key: set `algorithm` and `rsa_public_key`.
 //! Supported algorithms are HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256,
 //! ES384, ES512 and EdDSA with Ed25519.
 //!
 //! A token is rejected after the time in its claim `exp`, and before that in `nbf`. To also reject
-//! tokens without these claims, list them in `claims_to_verify`. Unless `nbf` is listed there, it
-//! may be up to a minute ahead, as the issuer's clock may be.
-//!
-//! Upstreams only get the token that was verified. Requests with several different tokens are
-//! rejected.
+//! tokens without these claims, list them in `claims_to_verify`.
 //!
 //! # Scope
 //! Global, service or route.

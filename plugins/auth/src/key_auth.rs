@@ -18,15 +18,11 @@
 //!   - key: my-key
 //! ```
 //!
-//! Clients can send the key in a header or in the query string. With `key_in_body`, they can also
-//! send it in a form or JSON body. All requests with such a body are then rejected if the body is
-//! larger than 1 MiB, malformed or compressed, even if the key is in a header.
+//! Clients can send the key in a header or in the query string. With `key_in_body`, a form or JSON
+//! body must be readable and at most 1 MiB, even if the key is in a header.
 //!
 //! Many SDKs send their API key as `Authorization: Bearer my-key`. To accept that, add
 //! `Authorization` to `key_names`.
-//!
-//! Upstreams only get the key that was verified. If a client also sends other keys, they are
-//! removed. In query strings and forms, so are other spellings of the key's name, such as `ApiKey`.
 //!
 //! # Scope
 //! Global, service or route.

@@ -29,12 +29,7 @@
 //! Global, service or route.
 //!
 //! # Responses
-//! | Status | Reason |
-//! |---|---|
-//! | 400, 413, 415 | With `key_in_body`: the body is malformed, too large or compressed |
-//! | 401 | No key, several keys, or an unknown or expired one |
-//! | 429 | Too many wrong credentials from this IP address (setting `auth_failure_limit`) |
-//! | 500 | The consumer in `anonymous` doesn't exist |
+//! The plugin rejects requests for the same [reasons](key-auth.md#responses) as `key-auth`.
 
 use std::sync::{Arc, LazyLock};
 

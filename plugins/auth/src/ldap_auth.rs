@@ -9,8 +9,6 @@
 //! curl http://localhost:8000/demo/status -u anna:my-password
 //! ```
 //!
-//! Or in YAML:
-//!
 //! ```yaml
 //! plugins:
 //! - name: ldap-auth
@@ -29,10 +27,9 @@
 //!
 //! Without `ldaps` or `start_tls`, passwords are sent to the server without encryption.
 //!
-//! LDAP users have no consumer. The upstream gets the username in `X-Credential-Identifier`,
-//! spelled as the client sent it, as in Kong. Directories accept `ANNA` for `anna`, so one user can
-//! arrive under several spellings. If your service must recognize its users, use
-//! `ldap-auth-advanced`, which sends the name from the directory.
+//! LDAP users have no consumer. The upstream gets the username in `X-Credential-Identifier`, as the
+//! client spelled it, so `anna` can also arrive as `ANNA`. If your service must recognize its
+//! users, use `ldap-auth-advanced`, which sends the name from the directory.
 //!
 //! # Scope
 //! Global, service or route.

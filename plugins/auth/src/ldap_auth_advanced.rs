@@ -11,8 +11,6 @@
 //! curl http://localhost:8000/demo/status -u anna:my-password
 //! ```
 //!
-//! Or in YAML:
-//!
 //! ```yaml
 //! plugins:
 //! - name: ldap-auth-advanced
@@ -36,30 +34,17 @@
 //! below `base_dn`. Clients send their password as for [`ldap-auth`](ldap-auth.md).
 //!
 //! The plugin then looks for a consumer whose username or custom ID is the user's name, spelled as
-//! in the directory. If the server doesn't let the plugin read `attribute`, it takes the name that
-//! the client sent, in lower case. With `consumer_optional`, it looks for no consumer, and users
-//! get in without one.
+//! in the directory.
 //!
 //! # Groups
-//! A user's groups are in its attribute `memberOf`, or another one in `group_member_attribute`.
-//! Only groups directly below `group_base_dn` count. Their names are sent to the upstream in
-//! `X-Authenticated-Groups`, and the `acl` plugin can use them. If the user has a consumer, as is
-//! the default, the `allow` list of `acl` ignores them, unless you set its option
-//! `always_use_authenticated_groups`.
+//! The upstream gets the names of a user's groups in `X-Authenticated-Groups`, and [`acl`](acl.md)
+//! can use them. Only groups directly below `group_base_dn` count.
 //!
-//! Nested groups aren't followed. If Bob is in `interns`, and that group is a member of `staff`,
-//! most directories list only `interns` for him. `staff` then neither admits him nor, in the `deny`
-//! list of `acl`, stops him. List each group, or use an attribute that has the indirect ones too.
-//!
-//! `groups_required` lists groups of which one is enough. An element with several names, such as
-//! `staff admins`, requires all of these. Put a name with spaces in double quotes, which in YAML is
-//! `groups_required: ['"Domain Admins"']`.
+//! Nested groups aren't followed, so list each group. If the server hides a user's groups from the
+//! plugin, the user has none. So prefer `allow` to `deny` in `acl`.
 //!
 //! With `anonymous`, `groups_required` doesn't apply to clients that another plugin has
 //! authenticated, or that have a [session](session.md) which another plugin has started.
-//!
-//! If the server hides a user's groups from the plugin, the user has none. So prefer `allow` to
-//! `deny` in `acl`.
 //!
 //! # Scope
 //! Global, service or route.

@@ -10,8 +10,6 @@
 //! curl -k https://localhost:8443/demo/status --cert client.crt --key client.key
 //! ```
 //!
-//! Or in YAML:
-//!
 //! ```yaml
 //! plugins:
 //! - name: mtls-auth
@@ -30,35 +28,18 @@
 //!
 //! A client is identified by the subject alternative names in its certificate, or by the common
 //! name if there are none. Its consumer is the one that has a credential for one of these names.
-//! Depending on `consumer_by`, a name can also be the consumer's username or custom ID.
 //!
 //! # Which clients are asked for a certificate
 //! Clients are asked when they connect, before the request is known. If all routes with the plugin
 //! have `snis`, only clients that connect to these names are asked. Otherwise, all clients are, and
-//! browsers may show a dialog. Clients that were already connected when you add the plugin are
-//! asked when they connect again.
-//!
-//! If a client sends a certificate with an unknown critical extension, the TLS handshake fails, so
-//! it can't use routes without the plugin either.
+//! browsers may show a dialog.
 //!
 //! # Revoked certificates
 //! The plugin asks the certificate's OCSP server or, if this fails, reads its revocation list
-//! (CRL). With the `revocation_check_mode` `IGNORE_CA_ERROR`, certificates are accepted if neither
-//! works. With `STRICT`, they are rejected, also if they name neither an OCSP server nor a list.
-//! While a server fails, its last response is used until it expires. After the first failure, only
-//! the request that tries the server again waits for it.
+//! (CRL). Intermediate CA certificates are checked too, but not the one at which the chain ends.
 //!
-//! Intermediate CA certificates in the chain are checked in the same way, if they name an OCSP
-//! server or a list. The certificate at which the chain ends isn't checked. That is the root
-//! certificate or, with `allow_partial_chain`, any certificate in `ca_certificates`.
-//!
-//! If a certificate is accepted although its status is unknown, the log has a warning, once per
-//! `cache_ttl`. Use `SKIP` if your CA publishes no status.
-//!
-//! # Name constraints
-//! A CA certificate can be limited to certain domains, and clients with names outside of them
-//! get 401. This includes a common name that looks like a host name, if it identifies the client.
-//! It does so if the certificate has no alternative names, or if you set `skip_consumer_lookup`.
+//! By default, a certificate whose status is unknown is accepted, and the log has a warning. With
+//! `revocation_check_mode: STRICT`, it is rejected. Use `SKIP` if your CA publishes no status.
 //!
 //! # Scope
 //! Global, service or route.

@@ -8,8 +8,6 @@
 //! curl -k https://localhost:8443/demo/status --cert client.crt --key client.key
 //! ```
 //!
-//! Or in YAML:
-//!
 //! ```yaml
 //! plugins:
 //! - name: tls-handshake-modifier

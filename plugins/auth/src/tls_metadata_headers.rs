@@ -8,8 +8,6 @@
 //! curl -k https://localhost:8443/demo/status --cert client.crt --key client.key
 //! ```
 //!
-//! Or in YAML:
-//!
 //! ```yaml
 //! plugins:
 //! - name: tls-metadata-headers
@@ -20,19 +18,12 @@
 //!   service: demo
 //! ```
 //!
-//! The plugin needs another one that asks clients for a certificate:
-//! [`mtls-auth`](mtls-auth.md), which verifies it, or
-//! [`tls-handshake-modifier`](tls-handshake-modifier.md), which doesn't. Certificates that
-//! `mtls-auth` rejects aren't sent, also if the client continues as an anonymous consumer. Headers
-//! with these names that the client has sent are always removed.
+//! The plugin needs another one that asks clients for a certificate: [`mtls-auth`](mtls-auth.md),
+//! which verifies it, or [`tls-handshake-modifier`](tls-handshake-modifier.md), which doesn't.
+//! Clients can't send the plugin's headers themselves.
 //!
-//! | Header | Value |
-//! |---|---|
-//! | `X-Client-Cert` | The certificate in PEM format, URL-encoded |
-//! | `X-Client-Cert-Serial` | Serial number in hexadecimal |
-//! | `X-Client-Cert-Issuer-DN` | Name of the issuer, such as `CN=My CA,O=Example` |
-//! | `X-Client-Cert-Subject-DN` | Name of the client, such as `CN=anna,O=Example` |
-//! | `X-Client-Cert-Fingerprint` | SHA-1 of the certificate in hexadecimal |
+//! The certificate is in PEM format and URL-encoded. Its serial number and SHA-1 fingerprint are
+//! hexadecimal, and names look like `CN=anna,O=Example`.
 //!
 //! # Scope
 //! Global, service or route.

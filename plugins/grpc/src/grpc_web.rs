@@ -27,8 +27,7 @@
 //!
 //! The plugin responds to CORS preflight requests, but plugins for authentication and limits run
 //! before it and can reject them. On a route with such plugins, add [cors](cors.md), so that
-//! preflight requests succeed and browsers can read the errors. `cors` then decides which origins
-//! are allowed.
+//! preflight requests succeed and browsers can read the errors.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

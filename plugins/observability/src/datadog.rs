@@ -6,8 +6,7 @@
 //! ```
 //!
 //! The metrics have tags, for example
-//! `kong.latency:12|ms|#name:orders,status:200,consumer:anna,app:kong`. Sending never delays
-//! requests.
+//! `kong.latency:12|ms|#name:orders,status:200,consumer:anna,app:kong`.
 //!
 //! # Metrics
 //! | Metric | Sent as | Value |
@@ -38,11 +37,9 @@
 //!       consumer_identifier: username
 //! ```
 //!
-//! If you only give a metric's name, it has its default type and tags. Otherwise, set `stat_type`
-//! to `counter`, `gauge`, `histogram`, `meter`, `set`, `timer` or `distribution`. Counters and
-//! gauges also need a `sample_rate`. Set it to 1: like Kong, Troop sends every request anyway, but
-//! with a lower rate, the agent multiplies the counts. A metric without `consumer_identifier` has
-//! no tag for the consumer.
+//! `stat_type` is `counter`, `gauge`, `histogram`, `meter`, `set`, `timer` or `distribution`.
+//! Counters and gauges also need a `sample_rate`. Set it to 1, as Troop sends every request anyway.
+//! A metric without `consumer_identifier` has no tag for the consumer.
 //!
 //! # An agent on each node
 //! If `host` or `port` is null (`config.host=` in a form), Troop uses the environment variable

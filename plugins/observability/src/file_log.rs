@@ -13,13 +13,12 @@
 //!
 //! The directory must exist, and Troop must be able to write to it. In Troop's data directory, only
 //! `logs` is allowed. After rotating the file, run `troop reload`, or set `reopen` to `true`.
-//! With [systemd](../how-to/run-as-a-service.md#run-with-systemd), use `/var/log/troop`.
 //!
 //! Only [admins](../reference/roles.md#what-reaches-beyond-an-entity) can set a path other than
 //! `/dev/stdout` and `/dev/stderr`.
 //!
-//! Writing never delays requests. If the disk is too slow or the file can't be written, records are
-//! dropped and counted in `troop_log_records_dropped_total`.
+//! If the disk is too slow or the file can't be written, records are dropped and counted in
+//! `troop_log_records_dropped_total`.
 //!
 //! # Credentials
 //! Credentials are replaced with `REDACTED`: the values of cookies, and headers and query arguments
@@ -28,17 +27,11 @@
 //! The values that plugins add for the upstream and those from vaults are
 //! [replaced too](../reference/security.md#secrets).
 //!
-//! New files have mode 0640, so that only Troop's user and group can read them. An existing file
-//! keeps its mode.
+//! New files have mode 0640, so that only Troop's user and group can read them.
 //!
 //! # Custom fields
-//! `custom_fields_by_lua` adds, replaces or removes fields. The value is Lua code:
-//!
-//! ```sh
-//! curl http://localhost:8001/services/demo/plugins -d name=file-log \
-//!   -d config.path=/var/log/troop/log.json \
-//!   -d 'config.custom_fields_by_lua.user_agent=return kong.request.get_header("user-agent")'
-//! ```
+//! `custom_fields_by_lua` adds, replaces or removes fields. Each value is Lua code, such as
+//! `return kong.request.get_header("user-agent")`.
 //!
 //! Use dots in the name for nested fields, `\.` for a dot that belongs to the name, as in
 //! `logging\.googleapis\.com/trace`, and `return nil` to remove a field. Code can use what

@@ -19,29 +19,17 @@
 //!       max_batch_size: 100
 //! ```
 //!
-//! A node sends one batch at a time, in order. Without batches, it sends up to 100 records at once
-//! after 100 have piled up, until none is left, regardless of `queue.concurrency_limit`. These can
-//! arrive in any order.
+//! If the server doesn't respond with a status below 300, Troop retries for up to
+//! `queue.max_retry_time`. Records can arrive out of order, and dropped ones are counted in
+//! `troop_log_records_dropped_total`.
 //!
-//! Sending never delays requests. If the server doesn't respond with a status below 300, Troop
-//! tries again for up to `queue.max_retry_time`, and follows `Retry-After` within that time.
-//! Dropped records are counted in `troop_log_records_dropped_total`. If you change the plugin,
-//! records that are already waiting still go to its old URL, and can arrive after newer ones. If
-//! the URL is the same, they get the new headers and credentials.
+//! If the server rejects a batch with 400 or 413, Troop sends it again in halves. A server that
+//! keeps part of a rejected batch, such as Splunk HEC, then gets duplicates.
 //!
-//! If the server responds to a batch with 400 or 413, Troop splits it and sends each half again,
-//! down to single records. Only the records that the server still refuses are dropped. Some
-//! servers, such as Splunk HEC, keep the records before a bad one, so they get those more than
-//! once.
+//! If you set `queue.max_bytes`, records larger than an eighth of it can be shortened, as in
+//! [udp-log](udp-log.md).
 //!
-//! A server that has accepted nothing for a minute may be refusing everything. If it responds with
-//! 400, Troop splits a batch at most 20 times, and drops the parts that are refused after that.
-//!
-//! If you set `queue.max_bytes`, a record can use an eighth of it, or 16 KiB if that is more.
-//! Larger ones are shortened, as in [udp-log](udp-log.md), so that they don't push out the others.
-//!
-//! Records have the same content as those of [file-log](file-log.md), with
-//! [custom fields](file-log.md#custom-fields) and without credentials.
+//! Records are like those of [file-log](file-log.md).
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -15,10 +15,8 @@
 //!     server_errors_severity: err
 //! ```
 //!
-//! The example only sends failed requests: records that are less severe than `log_level` are not
-//! sent. Records have the same content as those of [file-log](file-log.md), with
-//! [custom fields](file-log.md#custom-fields) and without credentials. UDP is not encrypted.
-//! Records of about 64 KiB or more are shortened, as in [udp-log](udp-log.md).
+//! The example only sends failed requests. Records are like those of [udp-log](udp-log.md), and
+//! aren't encrypted.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -13,13 +13,9 @@
 //!     server_errors_severity: err
 //! ```
 //!
-//! The example only logs failed requests: records that are less severe than `log_level` are not
-//! sent. Messages are written to `/dev/log` with the name `kong`. Containers usually don't have a
-//! syslog; use [http-log](http-log.md) or [file-log](file-log.md) there.
-//!
-//! Records have the same content as those of [file-log](file-log.md), with
-//! [custom fields](file-log.md#custom-fields) and without credentials.
-//! Records of about 64 KiB or more are shortened, as in [udp-log](udp-log.md).
+//! The example only logs failed requests. Messages are written to `/dev/log` with the name `kong`.
+//! In containers, which usually have no syslog, use [file-log](file-log.md). Records are like those
+//! of [udp-log](udp-log.md).
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -14,14 +14,9 @@
 //!     tls: true
 //! ```
 //!
-//! Sending never delays requests. If the server can't be reached, Troop tries again for up to a
-//! minute. Dropped records are counted in `troop_log_records_dropped_total`.
-//!
-//! After a timeout or a broken connection, the whole batch is sent again on a new connection. So
-//! records can arrive twice, and the last line on the old connection can be cut off.
-//!
-//! Records have the same content as those of [file-log](file-log.md), with
-//! [custom fields](file-log.md#custom-fields) and without credentials.
+//! Records are like those of [file-log](file-log.md). If the server can't be reached, Troop retries
+//! for up to a minute. After a broken connection, records can arrive twice or cut off. Dropped
+//! records are counted in `troop_log_records_dropped_total`.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

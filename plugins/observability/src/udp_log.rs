@@ -16,11 +16,8 @@
 //! UDP servers don't confirm what they receive, so records can be lost. If that matters, use
 //! [http-log](http-log.md).
 //!
-//! A datagram holds 65,507 bytes. Larger records get `"truncated": true`, and their longest values
-//! are cut and end with `...`. If that isn't enough, `querystring` and `headers` are emptied.
-//!
-//! Records have the same content as those of [file-log](file-log.md), with
-//! [custom fields](file-log.md#custom-fields) and without credentials.
+//! Records are like those of [file-log](file-log.md). Those over 65,507 bytes get
+//! `"truncated": true`, and their longest values are cut.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -26,18 +26,12 @@
 //!   - group: staff
 //! ```
 //!
-//! The plugin requires an authentication plugin, which identifies the consumer. With `allow`, the
-//! consumer needs at least one of these groups. With `deny`, it must not have any of them.
+//! The plugin requires an authentication plugin. With `allow`, one of the groups is enough. The
+//! upstream gets the consumer's groups in `X-Consumer-Groups`.
 //!
-//! The upstream gets the consumer's groups in `X-Consumer-Groups`.
-//!
-//! Some authentication plugins, such as `openid-connect`, provide groups from another system. If
-//! the client has no consumer, `allow` checks those groups, and the upstream gets them in
-//! `X-Authenticated-Groups`. For a client with a consumer, `allow` checks its own groups, as in
-//! Kong. To check the provided ones instead, set `always_use_authenticated_groups`.
-//!
-//! `deny` always checks all of a client's groups: its ACL groups, its consumer groups, and those
-//! that were provided.
+//! Some authentication plugins, such as `openid-connect`, provide groups from another system, which
+//! the upstream gets in `X-Authenticated-Groups`. `allow` only checks those if the client has no
+//! consumer, or with `always_use_authenticated_groups`. `deny` checks all of a client's groups.
 //!
 //! # Scope
 //! Global, service or route.

@@ -13,9 +13,7 @@
 //!     allow: [Googlebot]
 //! ```
 //!
-//! Add regular expressions to `allow` and `deny` to change what is blocked. `allow` takes
-//! precedence over `deny`, and both over the built-in list. `allow` lifts that list in any case
-//! of letters, so `googlebot` admits `Googlebot`.
+//! `allow` takes precedence over `deny`, and both over this built-in list:
 //!
 //! | Type | Examples |
 //! |---|---|
@@ -25,13 +23,9 @@
 //! | HTTP libraries | okhttp, axios, Go-http-client, Python-urllib, Apache-HttpClient |
 //! | Cloud tools | aws-cli, aws-sdk-*, Boto3 |
 //!
-//! curl, Node.js, python-requests and httpx aren't blocked.
-//!
-//! Requests without `User-Agent` are allowed.
-//!
-//! A regex with look-around or backreferences can take at most 3,000 steps. If it needs more,
-//! Troop logs a warning and decides against the client: a regex in `deny` counts as a match, and
-//! one in `allow` doesn't.
+//! curl, Node.js, python-requests, httpx and requests without `User-Agent` aren't blocked. A regex
+//! with look-around or backreferences can take 3,000 steps. After that, it counts as a match in
+//! `deny`, but not in `allow`.
 //!
 //! # Scope
 //! Global, service or route.

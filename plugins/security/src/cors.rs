@@ -15,15 +15,8 @@
 //! ```
 //!
 //! The plugin answers preflight requests and adds CORS headers to responses. Without `origins`, all
-//! websites are allowed. Each entry can be:
-//!
-//! - `*` for all websites
-//! - An origin, such as `https://app.example.com`
-//! - A host name, such as `app.example.com`
-//! - A regular expression, such as `https://.*\.example\.com`. It must match the whole origin.
-//!
-//! `credentials` only applies to the origins that you list, and not to `*`. Otherwise, any website
-//! could read responses with the cookies of its visitors.
+//! websites are allowed, but not with credentials. A regular expression, such as
+//! `https://.*\.example\.com`, must match the whole origin.
 //!
 //! A preflight request that matches no route goes to the route of the method that it announces, so
 //! `methods` needn't include `OPTIONS`.

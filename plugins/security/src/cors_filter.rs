@@ -17,11 +17,8 @@
 //!       credentials: true
 //! ```
 //!
-//! Unlike [cors](cors.md), this plugin only allows what is listed, and knows wildcards instead of
-//! regular expressions. `https://*.example.com` matches all hosts below `example.com`, and `*`
-//! for all origins. An origin without a port has the default port of its scheme. Other origins get
-//! no CORS headers, not even those of the upstream. For `*` in `methods` and `headers`, the
-//! response repeats what the browser has asked for, so that it also works with `credentials`.
+//! Unlike [cors](cors.md), this plugin only allows what is listed, and has wildcards instead of
+//! regular expressions. Other origins get no CORS headers, not even those of the upstream.
 //!
 //! If `cors` applies to the same route, only this plugin writes the headers.
 //!

@@ -7,14 +7,10 @@
 //! curl -X POST http://localhost:8000/demo/anything -H 'Origin: https://evil.example'
 //! ```
 //!
-//! The last request is rejected with 403. The plugin only checks requests that can change
-//! something: those that open a WebSocket, and those with a method other than `GET`, `HEAD` and
-//! `OPTIONS`. Browsers say in `Sec-Fetch-Site`, `Origin` or `Referer` which website a request comes
-//! from. That website must be the one in the request's `Host`, or one of `allowed_origins`.
-//! Requests without any of these headers don't come from a browser and pass.
-//!
-//! If the request uses HTTPS, the `http://` version of its host counts as another website. Behind a
-//! load balancer in `trusted_ips`, `X-Forwarded-Proto` tells whether it does.
+//! The last request is rejected with 403. The plugin checks WebSocket handshakes and methods other
+//! than `GET`, `HEAD` and `OPTIONS`. The website in `Sec-Fetch-Site`, `Origin` or `Referer` must be
+//! the request's own, or one of `allowed_origins`. Requests without these headers don't come from a
+//! browser and pass.
 //!
 //! # Tokens
 //! For a second line of defense, set `key` to a secret. Requests that can change something then
@@ -29,18 +25,14 @@
 //! ```
 //!
 //! Your website's JavaScript reads the cookie `csrf-token` and sends its value in the header
-//! `csrf-token`. Other websites can't read the cookie. Tokens are signed, and consumers can only
-//! use those that were sent to them, so after a login, read the cookie again. With HTTPS, you can
-//! set `name` to `__Host-csrf-token`, so that your other subdomains can't replace the cookie.
+//! `csrf-token`. Tokens are signed, and consumers can only use those that were sent to them, so
+//! after a login, read the cookie again. With HTTPS, you can set `name` to `__Host-csrf-token`, so
+//! that your other subdomains can't replace the cookie.
 //!
-//! Routes without authentication accept a consumer's token too, and don't replace it until it
-//! expires. Use the same `key` for all routes of a host.
+//! Use the same `key` for all routes of a host. WebSockets don't need a token.
 //!
-//! Only pages on the same host as the API can read the cookie. Don't set `key` if `allowed_origins`
-//! has websites on other hosts: they can't send a token, so their changes would be rejected.
-//!
-//! `proxy-cache` doesn't cache responses with a new cookie. WebSockets don't need a token, as
-//! browsers can't send headers with them.
+//! Don't set `key` if `allowed_origins` has websites on other hosts: they can't send a token, so
+//! their changes would be rejected.
 //!
 //! # Scope
 //! Global, service or route.

@@ -13,8 +13,7 @@
 //!     allow: [10.0.0.0/8]
 //! ```
 //!
-//! With `allow`, all other addresses are blocked. `deny` takes precedence over `allow`. Both accept
-//! IPv4 and IPv6 addresses and networks.
+//! With `allow`, all other addresses are blocked. `deny` takes precedence over `allow`.
 //!
 //! If Troop is behind a load balancer, set `trusted_ips` and `real_ip_header` in its
 //! [settings](../reference/settings.md). Otherwise the plugin sees the load balancer's address.

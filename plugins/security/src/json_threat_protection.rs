@@ -24,17 +24,13 @@
 //! ```
 //!
 //! # Requests
-//! All requests with a body are checked, whatever their method and `Content-Type` are, because
-//! upstreams may parse the body as JSON anyway. So bodies of other types are rejected. If the
-//! upstream also expects other types, set `allow_non_json_requests`. It must then reject JSON that
-//! clients declare as something else. JSON without a `Content-Type` is proxied as
-//! `application/json`, because some services would read it as a form.
+//! All bodies must be JSON, whatever their `Content-Type` is. If the upstream also expects other
+//! types, set `allow_non_json_requests`. It must then reject JSON that clients declare as something
+//! else.
 //!
 //! Compressed bodies and those in UTF-16 can't be checked and are handled like other threats. The
 //! same applies to bodies over `max_body_size`, or over 16 MiB if it is -1, and to more than 127
 //! levels.
-//!
-//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
 //! # Scope
 //! Global, service or route.

@@ -9,9 +9,8 @@
 //! A secret that starts with `whsec_` is base64, as in the specification. Any other secret is used
 //! as it is.
 //!
-//! Requests need `webhook-id`, `webhook-timestamp` and `webhook-signature`. While its secret is
-//! being replaced, a sender can send several signatures. One of them must be valid. The
-//! specification's asymmetric signatures (`v1a`) are ignored.
+//! Requests need `webhook-id`, `webhook-timestamp` and `webhook-signature`. The specification's
+//! asymmetric signatures (`v1a`) are ignored.
 //!
 //! ```yaml
 //! plugins:
@@ -20,9 +19,6 @@
 //!     secret_v1: "{vault://env/webhook-secret}"
 //!     tolerance_second: 60
 //! ```
-//!
-//! The signature is checked before plugins respond or call other servers, as `request-callout` and
-//! `redirect` do.
 //!
 //! Within `tolerance_second`, a recorded request can be sent again. Services should ignore a
 //! `webhook-id` that they already know.

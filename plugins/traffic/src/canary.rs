@@ -5,20 +5,12 @@
 //!   -d config.upstream_host=new.example.com -d config.upstream_port=80 -d config.percentage=10
 //! ```
 //!
-//! The plugin replaces the host or port that the service has. `upstream_host` can also be the name
-//! of an upstream. With `upstream_fallback`, the service gets all requests while the upstream has
-//! no healthy target.
-//!
-//! `upstream_uri` replaces the whole path, including the part from the client. The query stays. If
-//! the new version only has another prefix, use [two services](#two-services).
+//! The plugin replaces the service's host or port. `upstream_uri` replaces the whole path,
+//! including the part from the client. If the new version only has another prefix, use
+//! [two services](#two-services). [Release a canary](../how-to/canary.md) shows a whole release.
 //!
 //! Without `percentage`, the share grows from 0 to 100% within `duration` seconds. This begins at
-//! `start`, a Unix time, or else when you configure it. A `start` of 1 or less is the first share
-//! instead, such as `0.1` for 10%.
-//!
-//! Without a time in `start`, the plugin's `created_at` shows when the share began to grow. It is
-//! set again when you remove `percentage` or the time, or change `hash` from `allow` or `deny`.
-//! Other changes keep it, so the release continues. To start it again, set `start`.
+//! `start`, a Unix time, or else when you configure it.
 //!
 //! With `database = off`, each node creates the plugin when it first loads the file, so a new node
 //! would start the release again. Set `start` to a Unix time there, such as that of `date +%s`.
@@ -45,17 +37,13 @@
 //!             config: {start: 1800000000, duration: 3600, steps: 10}
 //! ```
 //!
-//! If no other route has the same conditions, the plugin has no effect. If several equal routes
-//! have the plugin, only the oldest of them gets its share. If one route needs a credential and
-//! the other has no authentication, the Admin API only accepts the plugin with `?force=1`.
+//! If one route needs a credential and the other has no authentication, the Admin API only accepts
+//! the plugin with `?force=1`.
 //!
 //! - **To abort the release**, set `enabled: false` on the plugin. The stable route then gets all
 //!   requests. To clean up, delete the new route together with its plugin.
 //! - **To finish it**, delete the stable route first, and then the plugin. Don't leave it disabled:
 //!   the next route with the same conditions would get all requests.
-//!
-//! Without the plugin, the older route would get all requests. So you can only delete the plugin
-//! alone if its route is the newer one, or with `?force=1`.
 //!
 //! # Who gets the new version
 //! The same client always gets the same version, until the share has grown enough to include it.
@@ -70,53 +58,24 @@
 //! | `allow` | The consumer's groups: only consumers in one of `groups` get the new version |
 //! | `deny` | The consumer's groups: only consumers in one of `groups` get the old version |
 //!
-//! `groups` can name ACL groups and consumer groups.
-//!
 //! Without the header, the consumer is used. Without a consumer, or with the `anonymous` one of an
 //! authentication plugin, the IP address is used. With two services, the version is selected before
 //! the client is authenticated, so consumers are unknown.
 //!
-//! With `canary_by_header_name`, clients can choose themselves: they send the header with the value
-//! `always` or `never`.
-//!
 //! # Rollback
 //! With `rollback_error_percentage`, all clients get the old version again if too many requests of
-//! the new one fail:
+//! the new one fail. Failures are timeouts, aborted responses, and statuses from 500 other than 501
+//! and 505. Requests of clients that chose the version themselves don't count.
 //!
-//! ```yaml
-//! plugins:
-//! - name: canary
-//!   service: demo
-//!   config:
-//!     upstream_host: v2.example.com
-//!     percentage: 10
-//!     rollback_error_percentage: 20
-//!     rollback_minimum_requests: 50
-//! ```
+//! The first node that reaches the limit rolls the release back on all nodes, and this lasts
+//! through restarts. With `database = off`, each node decides by itself. A backup has no rollback,
+//! so a restored cluster tries the new version again.
 //!
-//! Here, the release ends if at least 50 requests were sent to the new version within a minute, and
-//! a fifth of them failed. A request has failed if the upstream didn't respond in time, aborted
-//! its response, or responded with a status of 500 or higher other than 501 and 505. Requests of
-//! clients that chose the new version themselves don't count, nor do those with a broken or slow
-//! upload, as in `circuit-breaker`. Requests that an open circuit keeps from the new version count
-//! as failed.
+//! To continue the release, change the plugin's configuration, disable and enable the plugin, or
+//! send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
 //!
-//! A client that stops waiting doesn't count, or any client could end the release of a slow but
-//! healthy version. But if the new version responds to nobody for a whole `rollback_window`, it
-//! hangs, and the requests that have waited for at least a second count as failed.
-//!
-//! Each node counts its own requests, and the first that reaches the limit rolls the release back
-//! on all members, followers and nodes of the same database. The rollback is stored, so it lasts
-//! through restarts, and applies to nodes that start later. With `database = off`, each node
-//! decides by itself. A backup has no rollback, so a restored cluster tries the new version again.
-//!
-//! After a rollback, clients can't choose the new version either. To continue the release, change
-//! the plugin's configuration, disable and enable the plugin, or send
-//! `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
-//!
-//! `GET /canaries` lists the releases that can be rolled back, with this node's numbers.
-//! `troop_canary_rolled_back` in the [metrics](../reference/metrics.md) is 1 after a rollback,
-//! which is also an [alert](../reference/alerts.md).
+//! `GET /canaries` lists the releases that can be rolled back. A rollback opens an
+//! [alert](../reference/alerts.md).
 //!
 //! # Scope
 //! Global, service or route.

@@ -19,25 +19,13 @@
 //!       error_code: 429
 //! ```
 //!
-//! A request counts from when it has passed authentication and rate limits until its response is
-//! complete or its client leaves. So a WebSocket or a stream of events counts for as long as it is
-//! open, and so does a slow upload. Each stream of an HTTP/2 connection is a request, and so is
-//! each request that an MCP listener sends to a route. The limit applies before caches. If a client
-//! leaves while its upload is in the queue, Troop may only notice when the wait is over.
-//!
-//! Each node counts for itself. Requests in progress still count after you change the limit, and
-//! so do those that the old process finishes after `troop upgrade`.
-//!
-//! As with all plugins, only the most specific configuration applies to a request, so a route with
-//! a limit of its own doesn't count toward that of its service. Configurations that share a
-//! `namespace` also share their queue, so give them the same `limit` and `queue_size`.
+//! A request counts until its response is complete or its client leaves, so a WebSocket counts for
+//! as long as it is open. A route with a limit of its own doesn't count toward that of its service.
+//! Configurations that share a `namespace` also share their queue, so give them the same `limit`
+//! and `queue_size`.
 //!
 //! You don't need this plugin to protect services from each other. Troop
 //! [does that by default](../reference/upstreams.md#overload).
-//!
-//! # Monitoring
-//! The [metrics](../reference/metrics.md) `troop_concurrency_limit_requests` and
-//! `troop_concurrency_limit_rejected_total` count active, queued and rejected requests.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

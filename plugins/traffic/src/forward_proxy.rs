@@ -7,9 +7,8 @@
 //!   -d config.https_proxy_host=proxy.example.com -d config.https_proxy_port=3128
 //! ```
 //!
-//! The proxy at `https_proxy_host` is for services with `https`, and the other one for services
-//! with `http`. If only one is configured, it is used for all. For `https` and WebSockets, the
-//! gateway asks the proxy for a tunnel (`CONNECT`).
+//! If only one of the two proxies is configured, it is used for all services. For `https` and
+//! WebSockets, the proxy must allow tunnels (`CONNECT`).
 //!
 //! ```yaml
 //! plugins:

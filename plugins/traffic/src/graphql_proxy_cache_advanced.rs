@@ -5,20 +5,9 @@
 //!   -d config.strategy=memory -d config.cache_ttl=60
 //! ```
 //!
-//! Clients send GraphQL queries with POST, so [proxy-cache](proxy-cache.md) can't tell them from
-//! changes. This plugin reads the request: it caches queries, and sends mutations, subscriptions
-//! and everything unclear to the upstream. The `X-Cache-Status` header shows what happened, as with
+//! The plugin caches queries, and sends mutations and subscriptions to the upstream. The
+//! [cache key](proxy-cache.md#cache-key), which includes the body, and `X-Cache-Status` work as in
 //! `proxy-cache`.
-//!
-//! A cached response is only served to requests with the same body, which look the same to the
-//! upstream: see [cache keys](proxy-cache.md#cache-key). Add other headers on which responses
-//! depend to `vary_headers`.
-//!
-//! Equal queries that arrive together [wait for one response](proxy-cache.md#concurrent-misses),
-//! for at most `lock_timeout`.
-//!
-//! The plugin has to read responses, so it removes all encodings except gzip from the
-//! `Accept-Encoding` of queries.
 //!
 //! # What isn't cached
 //! - Requests with other methods than POST, with bodies over 128 KiB, or with the ID of a document
@@ -40,8 +29,7 @@
 //!       redis: {host: redis.example.com}
 //! ```
 //!
-//! If Redis doesn't respond within 500 ms, requests fail with 500. With `bypass_on_err`, they are
-//! sent to the upstream instead.
+//! If Redis doesn't respond within 500 ms, requests fail unless you set `bypass_on_err`.
 //!
 //! # Purging
 //! To clear the cache, send `DELETE /graphql-proxy-cache-advanced` to the Admin API. To remove one

@@ -6,14 +6,8 @@
 //!   -d config.cache_control=true
 //! ```
 //!
-//! All that [proxy-cache](proxy-cache.md) says about cache keys, uncached responses and the
-//! `X-Cache-Status` header applies here too. Both plugins share one cache.
-//!
-//! # Stale responses
-//! With `storage_ttl`, responses are kept for longer than they are fresh. With `cache_control`,
-//! clients can ask for them: `Cache-Control: max-stale=600` accepts a response that has been stale
-//! for up to ten minutes, and `max-stale` without a value accepts any. Other clients only get fresh
-//! responses, unless you turn on [`serve_stale`](proxy-cache.md#stale-responses).
+//! Cache keys, `X-Cache-Status` and stale responses work as in [proxy-cache](proxy-cache.md). Both
+//! plugins share one cache.
 //!
 //! # Redis
 //! With `strategy: redis`, all nodes share their responses:
@@ -34,15 +28,11 @@
 //!           - {host: sentinel-3.example.com, port: 26379}
 //! ```
 //!
-//! If Redis doesn't respond within 500 ms, requests fail with 500. With `bypass_on_err`, they are
-//! sent to the upstream instead. There are more examples for Redis in
-//! [rate-limiting-advanced](rate-limiting-advanced.md#redis).
+//! If Redis doesn't respond within 500 ms, requests fail unless you set `bypass_on_err`.
 //!
 //! # Purging
 //! To clear the cache, send `DELETE /proxy-cache-advanced` to the Admin API. To remove one
-//! response, use `DELETE /proxy-cache-advanced/KEY` with the value of `X-Cache-Key`. Both apply to
-//! all nodes. Removing one response returns 404 if no node had it, and 204 if one had it or can't
-//! be asked.
+//! response, use `DELETE /proxy-cache-advanced/KEY` with the value of `X-Cache-Key`.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -13,8 +13,6 @@
 //!     location: https://example.com/new
 //! ```
 //!
-//! With `keep_incoming_path`, clients are redirected to the same path and query on the new host.
-//!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 //!

@@ -16,17 +16,12 @@
 //! ```
 //!
 //! A service's `read_timeout` and `write_timeout` only limit pauses. This plugin replaces both, so
-//! a deadline can also be longer than they are. With 0, a request may take any time.
-//! `connect_timeout` still applies.
+//! a deadline can also be longer than they are. `connect_timeout` still applies.
 //!
 //! When a deadline passes, the request to the upstream is canceled and isn't retried. If the
 //! response has already begun, it is aborted, and a gRPC call ends with `DEADLINE_EXCEEDED`. Other
 //! plugins and the buffering of an upload aren't interrupted, but their time counts toward
 //! `request_timeout`. For a WebSocket, the deadlines only apply to the handshake.
-//!
-//! Passive health checks, `circuit-breaker` and the rollback of `canary` count a missed deadline as
-//! a timeout, if the upstream had the whole request for more than half of the time and sent no
-//! headers. They don't if the request's body is streamed, because the client may be to blame.
 //!
 //! # Scope
 //! Route.

@@ -15,14 +15,11 @@
 //!     message: Back at noon
 //! ```
 //!
-//! With `trigger`, it only responds to requests with that header or query argument. With `echo`,
-//! the response describes the request, the route and the service. Like a log, it has `REDACTED` for
-//! credentials and for the values that plugins have added for the upstream.
+//! With `echo`, the response describes the request, the route and the service, without credentials.
 //!
-//! With a `status_code` of 400 or more, the plugin runs before those that respond or call other
-//! servers, such as `redirect`, `aws-lambda`, `request-callout` and the caches. It still runs after
-//! authentication, restrictions and rate limits. With a lower status, it stands in for the
-//! upstream, and runs at its own priority.
+//! With a `status_code` of 400 or more, the plugin
+//! [runs before](../concepts/plugins.md#the-order-of-plugins) those that respond or call other
+//! servers.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

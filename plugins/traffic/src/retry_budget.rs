@@ -15,18 +15,13 @@
 //!
 //! With the default of 5 `retries`, a service that is too slow for 100 requests gets 600. With a
 //! budget of 20%, it gets 120. When the budget is exhausted, the client gets the result of its last
-//! attempt. The service's `retries` still limits each request.
+//! attempt.
 //!
 //! The budget is a share of the requests that were sent to the service in the last 10 seconds. Each
 //! service has its own on each node, also if the plugin is global.
 //!
-//! A retry is free if the attempt failed before the request was accepted, and not by a timeout. So
-//! requests still find a healthy target while another one refuses connections or restarts. The
-//! budget doesn't cover the requests that a cache makes in the background, or the failover of
-//! `ai-proxy-advanced` to another model.
-//!
-//! `troop_retry_budget_retries_total` in the [metrics](../reference/metrics.md) counts the retries
-//! that were allowed and denied.
+//! A retry is free if the attempt failed before the request was accepted, and not by a timeout. The
+//! budget doesn't cover the failover of `ai-proxy-advanced` to another model.
 //!
 //! # Scope
 //! Global, service or route.

@@ -29,8 +29,7 @@
 //!     targets: [{target: "east.example.com:80"}]
 //! ```
 //!
-//! `upstream_name` is the name of an upstream. Protocol, path and TLS options are still those of
-//! the service.
+//! Protocol, path and TLS options are still those of the service.
 //!
 //! # Scope
 //! Global, service, route or consumer.

@@ -9,7 +9,7 @@
 //! among clients, add [rate-limiting-advanced](rate-limiting-advanced.md) too. It runs first, so
 //! requests that it rejects don't count.
 //!
-//! In declarative configuration, with a limit that all nodes share:
+//! To share the limit between all nodes:
 //!
 //! ```yaml
 //! plugins:

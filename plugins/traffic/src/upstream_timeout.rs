@@ -15,8 +15,8 @@
 //!       read_timeout: 300000
 //! ```
 //!
-//! Timeouts that aren't set, or 0, are those of the service. If the upstream takes too long, the
-//! client gets a 504. A WebSocket is closed when it has been silent for `read_timeout`.
+//! Timeouts that aren't set, or 0, are those of the service. A WebSocket is closed when it has been
+//! silent for `read_timeout`.
 //!
 //! # Scope
 //! Global, service, route or consumer.

@@ -31,25 +31,17 @@
 //! | `body` | A table if the body is JSON, otherwise text, or `nil` if it is empty |
 //! | `headers` | A table of the response's headers. Troop adds some later, such as `Server`. |
 //!
-//! Errors whose format depends on the header `Accept` are a table with `message` and `request_id`
-//! even if the client gets text, HTML or XML. They keep that format unless the functions change
-//! the table or `Content-Type`.
+//! Troop's errors are a table with `message` and `request_id`, even if the client asks for text,
+//! HTML or XML.
 //!
 //! A table is sent as JSON. If the functions replace JSON with text, its type is `text/html` if it
 //! begins with `<`, otherwise `text/plain`. To use another, set the header `Content-Type`.
 //!
 //! # Which responses
-//! The plugin changes the responses that Troop or another plugin has created. It never changes a
-//! response from a service, a cloud function or the cache. Some of Troop's errors are only changed
-//! if you set an option:
-//!
-//! | Response | Option |
-//! |---|---|
-//! | 404 because no route matches | `handle_unknown`, only for global plugins |
-//! | Errors while contacting the service | `handle_unexpected` |
-//! | Other errors before a route is selected, such as 400 for an ambiguous path | Both |
-//!
-//! Responses to requests that aren't valid HTTP are never changed.
+//! The plugin changes the responses that Troop or another plugin has created, but never those from
+//! a service, a cloud function or the cache. Errors while contacting the service need
+//! `handle_unexpected`. The 404 for a request without a route needs a global plugin with
+//! `handle_unknown`, and other errors before routing need both options.
 //!
 //! The functions can use what [pre-function](pre-function.md#what-code-can-use) offers in the
 //! phase `header_filter`. If one fails, the error is logged and the response stays as it is.

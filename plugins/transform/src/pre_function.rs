@@ -19,19 +19,13 @@
 //! ```
 //!
 //! # When code runs
-//! | Field | Runs |
-//! |---|---|
-//! | `certificate` | When a client connects with TLS. Only for global plugins. |
-//! | `rewrite` | Before a route is selected. Only for global plugins. |
-//! | `access` | Before the request is sent to the service |
-//! | `header_filter` | Before the response's headers are sent |
-//! | `body_filter` | For each chunk of the response's body |
-//! | `log` | After the response was sent |
+//! Each field of the configuration is a phase. `certificate` and `rewrite` only run in global
+//! plugins.
 //!
-//! Each field is a list of chunks of code, which run in order. If a chunk returns a function, the
-//! chunk runs once per worker, and the function for each request. Local variables of the chunk are
-//! kept between requests. So are global variables: if you forget `local`, all requests of a worker
-//! share the variable, and one client can get another one's data. Use `kong.ctx` instead.
+//! A field's chunks of code run in order. If a chunk returns a function, the chunk runs once per
+//! worker, and the function for each request. The chunk's local variables are kept between
+//! requests. So are global variables: if you forget `local`, one client can get another one's data.
+//! Use `kong.ctx` instead.
 //!
 //! # What code can use
 //! The language is Lua 5.1 with LuaJIT's extensions, interpreted without compiling it. It has
@@ -60,8 +54,7 @@
 //! `balancer_data`. `kong.ctx.shared.authenticated_jwt_token` is the token that `jwt` has verified,
 //! and groups in `kong.ctx.shared.authenticated_groups` count for `acl`.
 //!
-//! `ngx.var` has these of nginx's variables. Others, such as `connection`, `connection_requests`
-//! and `upstream_connect_time`, are `nil`.
+//! `ngx.var` has these of nginx's variables. Others are `nil`.
 //!
 //! - Request: `args`, `arg_*`, `content_length`, `content_type`, `cookie_*`, `document_uri`,
 //!   `host`, `http_*`, `http2`, `https`, `is_args`, `kong_request_id`, `query_string`, `request`,
@@ -78,10 +71,8 @@
 //! - Node: `hostname`, `kong_proxy_mode`, `pid`, `server_addr`, `server_name`, `server_port`,
 //!   `server_protocol`, `workspace_id`, `workspace_name`
 //!
-//! `ngx.re` has PCRE's syntax, except for rare parts such as `(*UTF8)`. Possessive quantifiers such
-//! as `a++` are ordinary ones, `\Z` includes a final line break in the match, and `$` doesn't match
-//! before a final line break. Look-around and backreferences work on texts of up to 8 KiB. If a
-//! search can't be decided, the code fails, so that a check doesn't let the request through.
+//! `ngx.re` has PCRE's syntax, except for rare parts such as possessive quantifiers. `$` doesn't
+//! match before a final line break. Look-around and backreferences work on texts of up to 8 KiB.
 //!
 //! Calling another function of Kong or OpenResty, such as `ngx.req.set_uri`, fails with an error
 //! that says so. `troop check` and `troop config lint` find these calls. To use `ngx.shared`,
@@ -91,40 +82,30 @@
 //! `kong.client.authenticate` also sets the headers that tell the service who the consumer is. The
 //! consumer doesn't have to be stored: with `{ id = claims.sub }`, each user has their own limits.
 //!
-//! After `ngx.exit`, the request only continues with `ngx.OK` and `ngx.DECLINED`. Other values
-//! below 200, such as `ngx.ERROR`, result in status 500.
+//! After `ngx.exit`, the request only continues with `ngx.OK` and `ngx.DECLINED`.
 //!
 //! `require` only loads the modules that `untrusted_lua_sandbox_requires` lists, such as `cjson`:
 //! [those that Troop has](../reference/lua-plugins.md#what-plugins-can-use), and others from
 //! `lua_package_path`. With `untrusted_lua = on`, code can load all modules, read files and start
-//! programs. As in Kong, plugins in the sandbox share a module from a file, and can change all
-//! tables that it exposes.
+//! programs.
 //!
 //! # Limits and errors
 //! Code can run for 500 ms per phase, without the time that it waits, and use 64 MiB per worker.
-//! Other requests on the same worker wait meanwhile. Errors are logged with the line, such as
-//! `access[1]:3: attempt to index a nil value`, and the request gets status 500.
-//! If `body_filter` fails, the response is aborted, or replaced with 502 if it has no body.
+//! Other requests on the same worker wait meanwhile. Errors are logged with their line.
 //!
-//! All requests of a worker share its Lua memory. If code keeps more than 32 MiB in it, Troop
-//! discards `kong.ctx` and `ngx.ctx` of the request that has reached this limit. That request fails
-//! with 500 if its code waits or uses them again. If this doesn't free enough, all Lua variables of
-//! the worker are reset, including those of other requests. So only keep small values: a parsed
-//! body can need many times its size.
+//! Only keep small values. If code keeps more than 32 MiB in a worker, Troop discards the request's
+//! `kong.ctx` and `ngx.ctx`, and may reset all Lua variables of the worker.
 //!
-//! Parsing JSON with more than 100,000 objects and arrays fails, and clients can make `get_body`
-//! slow by sending many of them. Limit untrusted bodies with `request-size-limiting`, and read them
-//! in `post-function`, which runs after the size limit and authentication.
+//! Limit untrusted bodies with `request-size-limiting`, and read them in `post-function`, which
+//! runs after the size limit and authentication. Parsing JSON with more than 100,000 objects and
+//! arrays fails.
 //!
 //! Code that checks bodies must reject those for which `get_body` returns `nil`, such as large ones
-//! and compressed JSON. The service may still read them. For compressed forms, and for bodies or
-//! fields in a charset such as UTF-7, `get_body` and `ngx.req.get_post_args` end the request with
-//! 415. `get_raw_body` returns the bytes as they were sent.
+//! and compressed JSON. The service may still read them. `get_raw_body` returns the bytes as they
+//! were sent.
 //!
 //! A search with a Lua pattern fails with `pattern too complex` after 30 million steps. Patterns
 //! such as `%w+@` can need that many for words of 5 KiB. For such texts, use `ngx.re`.
-//!
-//! Responses are sent without `Content-Length` if there is code for `body_filter`.
 //!
 //! # Scope
 //! Global, service or route.

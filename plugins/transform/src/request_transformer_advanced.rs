@@ -10,22 +10,9 @@
 //!
 //! The upstream receives `{"query":"x","source":"troop"}`.
 //!
-//! The changes are made in this order:
-//!
-//! | Operation | Format | Effect |
-//! |---|---|---|
-//! | `remove` | `name` | Removes it |
-//! | `rename` | `old:new` | Renames it if it exists |
-//! | `replace` | `name:value` | Replaces the value if it exists |
-//! | `add` | `name:value` | Adds it if it doesn't exist |
-//! | `append` | `name:value` | Always adds another value |
-//! | `allow.body` | `name` | Removes all fields of the body that aren't listed |
-//!
-//! `replace.uri` changes the path. `http_method` changes the method.
-//!
-//! Values can contain templates, such as `$(headers["x-user"])`, `$(uri_captures.id)` or
-//! `$(query_params.page or "1")`. They refer to the original request. In `replace.uri`, a value
-//! can't begin a query string, and requests are rejected if it contains `..`.
+//! Operations, templates and bodies work as in [request-transformer](request-transformer.md).
+//! `allow.body` runs last, and rejects bodies that are neither JSON nor a form with 415. In
+//! `replace.uri`, a template's value can't begin a query string or contain `..`.
 //!
 //! # Nested JSON
 //! With `dots_in_keys: false`, names of body fields are paths in JSON:
@@ -45,47 +32,18 @@
 //!         body: ["options.lang:language"]
 //! ```
 //!
-//! `[*]` matches all elements of an array, and `[1]` for the first one. To rename a nested
-//! field, give its path and the new name without a path, as in `user.mail:email`. The plugin
-//! doesn't create objects that are missing along a path. In an array, the names in `allow.body`
-//! apply to each object.
+//! `[*]` matches all elements of an array, and `[1]` the first one. To rename a nested field, give
+//! its path and the new name without a path. The plugin doesn't create objects that are missing
+//! along a path. In an array, the names in `allow.body` apply to each object.
 //!
-//! New values are strings. For other types, set the operation's `json_types`: its first entry is
-//! the type of the first entry in `body`, and so on. A value that should be a number but isn't is
-//! ignored.
-//!
-//! # Bodies
-//! The body is only read if the configuration changes it, and only if its `Content-Type` is that of
-//! a form or JSON, including types such as `application/vnd.api+json`. If such a body is too large,
-//! malformed or compressed, the request is rejected: otherwise, clients could send fields that you
-//! remove. Bodies of other types are proxied unchanged, or rejected with `allow.body`: many
-//! services read JSON whatever its `Content-Type` is.
-//!
-//! In an array, fields are removed, renamed and replaced in each object.
-//! `allow.body` lets JSON pass that is only a string or a number.
-//!
-//! With `remove.body`, `rename.body` or `replace.body`, bodies without a `Content-Type` and those
-//! of other multipart types, such as `multipart/mixed`, are rejected: some services read them as
-//! forms. JSON that is sent as another type, such as `text/plain`, is rejected if it has one of
-//! these fields, or if it can't be checked.
-//!
-//! In queries and forms, [other spellings](request-transformer.md#other-spellings) of names that
-//! you remove, rename or replace are removed, such as `user[role]` for `user.role`. In JSON, these
-//! changes also apply to the name in another case, such as `Admin` for `admin`.
+//! New values are strings, unless you set the operation's `json_types`.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 //!
 //! # Responses
-//! | Status | Reason |
-//! |---|---|
-//! | 400 | The body has to be modified, but is malformed or a form with more than 1,000 fields |
-//! | 400 | The query has to be modified, and would have more than 1,000 parameters |
-//! | 413 | The body has to be modified, but is larger than 1 MiB by default |
-//! | 415 | The body has to be modified, but is compressed or in a character set such as UTF-16 |
-//! | 415 | With `allow.body`, the body has another type |
-//! | 415 | Fields have to be removed, renamed or replaced, but the body's type is unclear |
-//! | 500 | A template fails, or the new path doesn't start with `/` |
+//! The plugin rejects requests for the same [reasons](request-transformer.md#responses) as
+//! `request-transformer`.
 
 use schema::types::Set;
 use schema::{Check, Object, Record, RecordType, Value, Violations};

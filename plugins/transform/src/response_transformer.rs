@@ -16,28 +16,17 @@
 //!       json: ["source:troop"]
 //! ```
 //!
-//! The operations run in this order:
+//! The operations run in this order: `remove`, `rename`, `replace` (if the name exists), `add` (if
+//! it doesn't) and `append` (always). In a body that is an array, fields are removed and replaced
+//! in each object.
 //!
-//! | Operation | Format | Effect |
-//! |---|---|---|
-//! | `remove` | `name` | Removes it |
-//! | `rename` | `old:new` | Renames it if it exists |
-//! | `replace` | `name:value` | Replaces the value if it exists |
-//! | `add` | `name:value` | Adds it if it doesn't exist |
-//! | `append` | `name:value` | Always adds another value |
-//!
-//! In a body that is an array, fields are removed and replaced in each object.
-//!
-//! Bodies can be modified if they are JSON of up to 8 MB. They are buffered until complete,
-//! then sent without `Content-Length`. Values are strings unless you set `json_types`. Bodies that
-//! are compressed with gzip are decompressed and compressed again. Clients always get complete
-//! bodies, even if they ask for a part (`Range`).
+//! Bodies can be modified if they are JSON of up to 8 MB. They are buffered until complete, then
+//! sent without `Content-Length`. Values are strings unless you set `json_types`. Bodies that are
+//! compressed with gzip are decompressed and compressed again.
 //!
 //! JSON that is malformed, too large, or compressed with something other than gzip can't be
 //! modified. If the plugin would only add or rename fields, it sends such a body unchanged.
-//! Otherwise, the body might contain what you want to hide, so the client gets 502. Only a response
-//! without `Content-Length` whose buffering is turned off is aborted instead, as its headers were
-//! already sent.
+//! Otherwise, the body might contain what you want to hide, so the client gets 502.
 //!
 //! Responses from Troop itself and from other plugins are modified, too.
 //!

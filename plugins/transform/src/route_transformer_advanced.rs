@@ -18,8 +18,7 @@
 //! ```
 //!
 //! `host` is a host name, an IP address or the name of an upstream, whose targets have their own
-//! ports. The `Host` header changes too, unless the route has `preserve_host`. The query string
-//! stays as it is.
+//! ports. The `Host` header changes too, unless the route has `preserve_host`.
 //!
 //! # What clients can choose
 //! - If `host` has other text besides an expression, such as a domain, the expression's value can't
@@ -28,9 +27,6 @@
 //!   clients could reach all servers that the gateway can reach. Choose from a list instead:
 //!   `$(({eu = "eu.example.com", us = "us.example.com"})[headers.x_region] or "eu.example.com")`
 //! - A path can't contain `..`, also if it is encoded, or begin a query string.
-//! - Characters such as spaces are only allowed in a path with `escape_path`, which escapes them.
-//!
-//! Requests that break these rules get 400.
 //!
 //! # Scope
 //! Global, service, route or consumer.

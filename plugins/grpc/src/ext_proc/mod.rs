@@ -34,7 +34,7 @@
 //! `ai-mcp-proxy`.
 //!
 //! # Options of a processor
-//! Up to four processors get requests in their order, and responses in the reverse order.
+//! You can configure up to four processors.
 //!
 //! | Option | Default | Meaning |
 //! |---|---|---|
@@ -63,9 +63,8 @@
 //!
 //! Processors get the responses of services, functions and MCP listeners. They don't get the
 //! gateway's errors, or what other plugins respond with. A cache stores a response as the
-//! processors have left it, and serves that to all clients. It doesn't store one for which a
-//! processor was skipped, or serve one from before the processors were added. Of a WebSocket,
-//! processors only get the handshake. Trailers pass them unseen.
+//! processors have left it, and serves that to all clients. Of a WebSocket, processors only get the
+//! handshake. Trailers pass them unseen.
 //!
 //! # What a processor can do
 //! - **Set and remove headers.** A new header replaces the old one, unless `append` is true. As in
@@ -79,8 +78,7 @@
 //!
 //! Troop skips changes to `:method`, `:scheme`, the host, hop-by-hop headers, `Content-Length`,
 //! `X-Real-IP` and the `X-Forwarded-*` headers that it sets. It also skips those to headers that
-//! name the consumer, such as `X-Consumer-ID`. Answers to a streamed body can't change headers,
-//! which were already sent. Nothing reads `dynamic_metadata`.
+//! name the consumer, such as `X-Consumer-ID`. Nothing reads `dynamic_metadata`.
 //!
 //! The modes `buffered_partial`, `full_duplex_streamed` and `grpc` aren't supported, and requests
 //! can't be `streamed`. An answer fails if it uses trailers, `streamed_response`,
@@ -88,20 +86,17 @@
 //! extension, or a `mode_override` that differs from the configuration.
 //!
 //! # Failures and limits
-//! If a processor fails, the request is rejected. `troop requests` and alerts name the processor
-//! and the reason. With `on_failure: continue`, the request goes on without it, and the alert
-//! `processor_skipped` opens. Don't use that for a firewall, as a client may be able to make it
-//! time out. A failure or an `immediate_response` during a streamed body always aborts the
-//! response.
+//! If a processor fails, the request is rejected. With `on_failure: continue`, the request goes on
+//! without it, and the alert `processor_skipped` opens. Don't use that for a firewall, as a client
+//! may be able to make it time out. A failure or an `immediate_response` during a streamed body
+//! always aborts the response.
 //!
 //! `timeout` replaces the service's `read_timeout` and `write_timeout`, and also limits each
 //! attempt to connect. Including retries, a message takes at most twice that time.
 //!
-//! A body or an event can have 8 MiB, and counts toward the
-//! [memory for bodies](../reference/limits.md#memory-for-bodies). Most gRPC servers only accept
-//! messages of 4 MiB unless you raise their limit. An answer can change 256 headers, with 64 KiB in
-//! all. If a processor gets the bodies of responses, Troop removes `Accept-Encoding` and `Range`
-//! from requests.
+//! A body or an event can have 8 MiB. Most gRPC servers only accept messages of 4 MiB unless you
+//! raise their limit. If a processor gets the bodies of responses, Troop removes `Accept-Encoding`
+//! and `Range` from requests.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group. Only the most specific configuration runs,

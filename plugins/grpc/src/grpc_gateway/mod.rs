@@ -34,12 +34,9 @@
 //! Give the route the protocols `http` and `https`, and its service `grpc` or `grpcs`. Only
 //! annotated methods can be called. See the [how-to](../how-to/grpc.md).
 //!
-//! - **Paths.** The request's whole path must match an annotation, even if the route has
-//!   `strip_path`. If several annotations match, a literal segment wins over a variable.
-//! - **Fields.** A value in the path overrides one for the same field in the query or the body.
-//!   Fields that the message doesn't have are ignored.
-//! - **Queries.** `a.b=1` sets a nested field, and `a=1&a=2` sets a repeated one. The query is
-//!   ignored if the annotation has `body: "*"`.
+//! - **Paths.** The request's whole path must match an annotation, even with `strip_path`.
+//! - **Queries.** `a.b=1` sets a nested field, and `a=1&a=2` sets a repeated one. Unknown fields
+//!   are ignored.
 //! - **Responses.** Fields are named as in the `.proto` file, and are included even if they have
 //!   their default value. 64-bit integers are sent as numbers, not as strings.
 //! - **Errors.** A failed call returns a body such as `{"code": 5, "message": "..."}`, with the

@@ -22,52 +22,29 @@
 //!
 //! A trace contains the request (`kong`), routing, name resolution, each attempt to contact an
 //! upstream (`kong.balancer`) and the phases of each plugin. To leave some of these out, or to send
-//! no traces, use the setting `tracing_instrumentations`. Upstreams get the trace's ID in a header,
-//! and so can add their own spans.
+//! no traces, use the setting `tracing_instrumentations`.
 //!
-//! If a request has tracing headers, Troop continues its trace. It sends no spans if the headers
-//! say that the trace isn't sampled. For sampled traces, see `sampling_strategy` below.
-//!
-//! Troop reads and writes the same formats as [zipkin](zipkin.md#tracing-headers), with `w3c`
-//! (`traceparent`) as the default. Log records contain the trace's ID in `trace_id`.
+//! If a request has [tracing headers](zipkin.md#tracing-headers), Troop continues its trace, unless
+//! they say that it isn't sampled. The default format is `w3c` (`traceparent`). Log records contain
+//! the trace's ID in `trace_id`.
 //!
 //! Values of `resource_attributes` can be templates like those of
 //! [request-transformer](request-transformer.md), such as `$(headers.x_tenant)`.
 //!
-//! A node sends one batch at a time. If 100 or more spans are still waiting, it sends further
-//! batches without waiting for the response, regardless of `queue.concurrency_limit`.
-//!
-//! Sending never delays requests. If the server isn't available, Troop tries again for up to
-//! `queue.max_retry_time`. An invalid URL from a vault counts as a server that isn't available.
-//!
-//! | Response | What Troop does |
-//! |---|---|
-//! | 429, 502, 503, 504 | Tries again, and follows `Retry-After` |
-//! | 413 | Sends the batch again in halves |
-//! | Other errors | Drops the batch, as OTLP requires |
-//! | Partial success | Counts the rejected records as dropped |
-//!
-//! Dropped records are in `troop_log_records_dropped_total`, and the server's reason is logged.
+//! If the server is unavailable, or responds with 429, 502, 503 or 504, Troop retries for up to
+//! `queue.max_retry_time`. Dropped records are counted in `troop_log_records_dropped_total`.
 //!
 //! # Log messages
-//! `logs_endpoint` receives messages from Troop's own log. Messages about a request are sent if the
-//! plugin applies to that request, and have its trace ID. Messages that aren't about a request are
-//! sent too. To send a record of each request, use [http-log](http-log.md).
+//! `logs_endpoint` receives messages from Troop's own log. To send a record of each request, use
+//! [http-log](http-log.md).
 //!
 //! # Metrics
-//! ```sh
-//! curl http://localhost:8001/services/demo/plugins -d name=opentelemetry \
-//!   -d config.metrics.endpoint=http://collector.example.com:4318/v1/metrics \
-//!   -d config.metrics.enable_request_metrics=true -d config.metrics.enable_latency_metrics=true
-//! ```
-//!
-//! Each node sends its totals every `metrics.push_interval` seconds, with the names of Kong Gateway
-//! 3.13. They include all requests, whether traced or not, and start at 0 after a restart.
-//! `kong.nginx.connection.count`, `kong.db.connection.status` and
-//! `kong.shared_dict.*` are always sent.
+//! Set `metrics.endpoint` and the `metrics.enable_*` options that you need. Each node sends its own
+//! totals, which include requests that aren't traced. `kong.nginx.connection.count`,
+//! `kong.db.connection.status` and `kong.shared_dict.*` are always sent.
 //!
 //! Each metric has at most 2,000 combinations of attributes. Further requests are counted with the
-//! attribute `otel.metric.overflow`. Metrics leave out `resource_attributes` that are templates.
+//! attribute `otel.metric.overflow`.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -19,8 +19,7 @@
 //! ```
 //!
 //! Without options, requests and bytes are counted by service and route, and latencies by service.
-//! [Metrics](../reference/metrics.md) describes all of them. For a route without a service, the
-//! label `service` is empty.
+//! [Metrics](../reference/metrics.md) describes all of them.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -5,8 +5,7 @@
 //! ```
 //!
 //! The names of metrics contain the service, for example `kong.service.orders.request.count`, or
-//! `kong.global.unmatched.request.count` for requests that don't match one. Sending never delays
-//! requests.
+//! `kong.global.unmatched.request.count` for requests that don't match one.
 //!
 //! # Metrics
 //! | Metric | Sent as | Value |
@@ -25,9 +24,6 @@
 //! | `status_count_per_user_per_route` | `kong.route.ID.user.CONSUMER.status.200` | 1 |
 //! | `shdict_usage` | `kong.node.HOSTNAME.shdict.TABLE.capacity`, `...free_space` | Bytes |
 //!
-//! `shdict_usage` is the memory of Troop's tables, such as the cache. While there are requests, it
-//! is sent once a minute.
-//!
 //! By default, all metrics are sent. To choose some, configure `metrics`:
 //!
 //! ```yaml
@@ -44,14 +40,11 @@
 //!       service_identifier: service_id
 //! ```
 //!
-//! A name alone stands for the metric with its default type. Otherwise, `stat_type` is `counter`,
-//! `gauge`, `histogram`, `meter`, `set` or `timer`. Counters and gauges also need a `sample_rate`.
-//! Set it to 1: like Kong, Troop sends every request anyway, but with a lower rate, the server
-//! multiplies the counts.
+//! `stat_type` is `counter`, `gauge`, `histogram`, `meter`, `set` or `timer`. Counters and gauges
+//! also need a `sample_rate`. Set it to 1, as Troop sends every request anyway.
 //!
-//! By default, each metric is a datagram. With thousands of requests per second, combine them to
-//! save CPU time and to keep the server's receive buffer from overflowing: `udp_packet_size: 1400`
-//! and `queue.max_batch_size: 100`.
+//! With thousands of requests per second, set `udp_packet_size: 1400` and
+//! `queue.max_batch_size: 100`, or the server may drop datagrams.
 //!
 //! # Tags
 //! With a `tag_style`, names don't contain the service: `kong.request.count` has the tags

@@ -15,38 +15,14 @@
 //!     sample_ratio: 0.1
 //! ```
 //!
-//! A trace has a span for the whole request, one for proxying it, which starts with the access
-//! phase, and one for each attempt to contact an upstream. The upstream's own spans are children of
-//! the second one.
-//!
-//! If a request has tracing headers, Troop continues its trace and follows the client's sampling
-//! decision. Of the other requests, it traces the proportion in `sample_ratio`. Sending never
-//! delays requests: if the server isn't available, Troop retries for up to `queue.max_retry_time`.
-//! Troop follows `Retry-After` within that time. Batches that get 400 or 413 are sent again in
-//! halves, as in [http-log](http-log.md), so a server that keeps part of them gets duplicates.
-//!
-//! If `queue.max_batch_size` is 1, which is its default, Troop doesn't wait for a batch to fill,
-//! but sends up to 1,000 spans together that are already waiting. If 100 or more are left, it
-//! sends further batches without waiting for the response, regardless of `queue.concurrency_limit`.
+//! A trace has a span for the whole request, one for proxying it, and one for each attempt to
+//! contact an upstream. If a request has tracing headers, Troop continues its trace and follows the
+//! client's sampling decision. Failed batches are retried as in [http-log](http-log.md).
 //!
 //! # Tracing headers
 //! Troop supports the formats `b3` (`X-B3-*`), `b3-single` (`b3`), `w3c` (`traceparent`), `jaeger`,
 //! `ot` (OpenTracing), `datadog`, `aws` (X-Ray), `gcp` (Google Cloud) and `instana`. By default,
 //! upstreams get headers in the same format as those of the request, or `X-B3-*` if it has none.
-//!
-//! To choose the formats, set `propagation`:
-//!
-//! ```yaml
-//! plugins:
-//! - name: zipkin
-//!   config:
-//!     http_endpoint: http://zipkin.example.com:9411/api/v2/spans
-//!     propagation:
-//!       extract: [w3c, b3]
-//!       inject: [w3c]
-//!       clear: [b3]
-//!       default_format: w3c
-//! ```
 //!
 //! Log records contain the trace's ID in `trace_id`.
 //!

@@ -7,8 +7,6 @@
 //! curl https://api.example.com/demo/status
 //! ```
 //!
-//! Or in YAML:
-//!
 //! ```yaml
 //! plugins:
 //! - name: acme
@@ -32,51 +30,39 @@
 //! | `GET /acme/certificates/{host}` | Shows the certificate for a name |
 //!
 //! Connections don't start an order if the name already has a certificate in `/snis`, including a
-//! wildcard such as `*.example.com`. The fallback SNI `*` doesn't count.
+//! wildcard such as `*.example.com`.
 //!
 //! The ACME server verifies that you own a name with a request to port 80 at this name, which must
 //! reach the gateway (challenge `http-01`). No route is needed for it.
 //!
 //! # Wildcards
-//! With a wildcard in `domains`, or with `allow_any_domain`, clients choose the names, and Let's
-//! Encrypt only issues 50 new certificates a week for a registered domain. So Troop gets at most
-//! `max_on_demand_per_week` certificates for such names in seven days, and stops ordering for them
-//! while 30 of their orders have failed in the last hour. Additional names get the default
-//! certificate, and the log has a warning. `troop config lint` warns until you choose that limit.
+//! With a wildcard in `domains`, or with `allow_any_domain`, clients choose the names, and could
+//! exhaust your limit at Let's Encrypt. So Troop gets at most `max_on_demand_per_week` certificates
+//! for such names, and pauses after 30 failed orders in an hour. Additional names get the default
+//! certificate.
 //!
 //! These limits don't apply to renewals, to `POST /acme`, or to a name that is written out in
 //! `domains` or in a route's `hosts`, `snis` or `expression`. To only get certificates for such
 //! names, set `max_on_demand_per_week` to 0.
 //!
 //! # Renewals and failures
-//! A certificate is renewed `renew_threshold_days` before it expires, or earlier if the server
-//! suggests it (ARI), as it does after a revocation. New connections get the new certificate
-//! without a reload or restart.
-//!
-//! After a failed order, Troop waits for `fail_backoff_minutes` before it orders for that name
-//! again, or for the server's `Retry-After` if that is longer. Each further failure doubles the
-//! wait, up to a day. Orders that you start with `POST /acme` must wait too, but their wait isn't
-//! doubled.
+//! A certificate is renewed early if the server suggests it (ARI). New certificates need no reload.
+//! The wait after a failed order starts at `fail_backoff_minutes`, and doubles up to a day.
 //!
 //! # Storage
 //! Certificates are stored as `/certificates` with the tag `managed-by-acme`. Nodes of a cluster
-//! share them, and only one node orders at a time. If it stops during an order, another node can
-//! order after at most 30 seconds.
+//! share them, and only one node orders at a time.
 //!
-//! `troop config sync` leaves these certificates and their SNIs alone, and so does decK if its file
-//! has `select_tags`. If one is deleted anyway, the plugin restores it from a copy: within seconds
-//! for a name that is written out in `domains`, and otherwise when a client asks for it. To replace
-//! a certificate and its key, use `POST /acme`.
+//! `troop config sync` leaves these certificates alone, and so does decK if its file has
+//! `select_tags`. The plugin restores those that you delete. To replace a certificate and its key,
+//! use `POST /acme`.
 //!
-//! Nodes without a database (`database = off`) keep certificates and the count of their orders in
-//! memory, and order new ones after each restart. They keep the account in the data directory, in
-//! an unencrypted file that only their user can read. If there are several nodes, or the directory
-//! doesn't last, set `storage` to `redis`. All nodes then use one account and the same
-//! certificates, and each can respond to the ACME server.
+//! With `database = off`, nodes order new certificates after each restart, and keep the account
+//! unencrypted in the data directory. If there are several nodes, or the directory doesn't last,
+//! set `storage` to `redis`.
 //!
 //! Data planes and other read-only followers only order certificates with `storage = redis`.
 //! Otherwise, order them with `POST /acme` on a member or control plane, which also renews them.
-//! The followers then respond to the ACME server, and get the certificates with the configuration.
 //!
 //! # Scope
 //! Global.

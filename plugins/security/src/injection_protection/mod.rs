@@ -33,35 +33,17 @@
 //! | `xpath_extended` | XPath with axes and functions, such as `child::user` |
 //! | `java_exception` | Stack traces of Java |
 //!
-//! A `regex` supports neither look-around nor backreferences, so that clients can't make it slow.
+//! A `regex` supports neither look-around nor backreferences. Matches are logged as
+//! `threat detected`.
 //!
 //! # Locations
-//! Parameters, path segments, headers, the fields of multipart forms and the strings in JSON bodies
-//! are checked one by one. Paths, and bodies that aren't valid JSON, are also checked as one text.
-//! Percent-encoding, escape sequences, HTML entities and SQL comments are decoded first. Nested
-//! encodings are decoded three levels deep, so an injection that is encoded more often can pass.
-//! Bodies in UTF-16 or UTF-32 without a `charset` are decoded too. Custom patterns see the text
-//! both before and after decoding.
+//! Percent-encoding, escape sequences, HTML entities and SQL comments are decoded first, up to
+//! three levels deep. An injection that is encoded more often can pass. Messages in WebSockets
+//! aren't checked, nor is the content of uploaded files that aren't valid UTF-8.
 //!
-//! If the `Content-Type` is missing or that of a URL-encoded form, the body's parameters are also
-//! checked one by one.
-//!
-//! The content of an uploaded file isn't checked unless it is valid UTF-8, because images and other
-//! binary files match patterns by chance. Its name and headers are always checked, and so are
-//! fields without a file name.
-//!
-//! If `locations` contains `body`, a body that can't be checked is handled like an injection. That
-//! applies to:
-//!
-//! - bodies that are compressed, larger than 1 MiB, or have a `charset` such as UTF-16
-//! - multipart forms that are malformed, or have more than 1,000 parts or a part in Base64
-//! - XML that declares an encoding such as UTF-7
-//!
-//! Messages in WebSockets aren't checked.
-//!
-//! # Log messages
-//! `threat detected` has the name of the injection and its location, but not the text, which could
-//! contain a password.
+//! If `locations` contains `body`, a body that can't be checked is handled like an injection. Such
+//! a body is compressed, larger than 1 MiB, in a charset such as UTF-16, or a multipart form that
+//! is malformed or has more than 1,000 parts.
 //!
 //! # Scope
 //! Global, service or route.

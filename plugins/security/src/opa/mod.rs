@@ -35,16 +35,9 @@
 //! }
 //! ```
 //!
-//! `path` is the path that was used for routing, in which dot segments are resolved and escaped
-//! letters are decoded: a request for `/a/../%62` has the path `/b`. Names of headers are in lower
-//! case. Headers and parameters that occur more than once have a list of values.
-//!
-//! `host` is the name that was used for routing: in lower case, unescaped, and without a port or a
-//! trailing dot. Use it instead of `headers.host`, which clients can spell in many ways.
-//!
-//! With `include_parsed_json_body_in_opa_input`, all bodies must be JSON and have such a
-//! `Content-Type`. Others are rejected, because a service might understand something that the
-//! policy did not see. JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
+//! `path` and `host` are normalized as for routing: a request for `/a/../%62` has the path `/b`.
+//! Use `host` instead of `headers.host`, which clients can spell in many ways. Names of headers are
+//! in lower case. Headers and parameters that occur more than once have a list of values.
 //!
 //! # Decision
 //! `true`, `false`, or an object:
@@ -61,8 +54,7 @@
 //! Only `allow` is required. If the request is allowed, the headers are added to it. If not, they
 //! are added to the response.
 //!
-//! If OPA doesn't respond within 10 seconds, or the decision has another format, the request is
-//! rejected.
+//! If OPA doesn't respond within 10 seconds, the request is rejected.
 //!
 //! ```yaml
 //! plugins:

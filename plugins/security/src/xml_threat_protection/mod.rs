@@ -23,17 +23,12 @@
 //! ```
 //!
 //! # Requests
-//! Bodies whose type is in `checked_content_types` are checked. Those in `allowed_content_types`
-//! aren't. All other requests with a body are rejected, because upstreams may parse the body as XML
-//! anyway. The same applies to compressed bodies, and to encodings that don't include ASCII, such
-//! as UTF-16.
+//! A body is rejected if its type is in neither `checked_content_types` nor
+//! `allowed_content_types`, or if it can't be checked because it is compressed or in UTF-16.
 //!
 //! # Entities
-//! By default, documents can't have a DTD. With `allow_dtd`, they can define entities. Documents
-//! that expand to much more text than they contain are rejected (billion laughs attack). Parameter
-//! entities, attribute lists, entities with elements, and references to entities that are defined
-//! later are never accepted, as they would hide what a document contains. Neither is `&#38;` in an
-//! entity, because it can start a hidden reference. Use `&amp;` instead.
+//! With `allow_dtd`, documents can define entities. Parameter entities, attribute lists, entities
+//! with elements, and references to later entities are still rejected.
 //!
 //! **With `allow_dtd`, entities can refer to files and URLs.** Make sure that the upstream doesn't
 //! load them.

@@ -12,7 +12,7 @@
 //! through as a trial. If fewer than half of them fail, the circuit closes again. Otherwise it
 //! opens for another 30 seconds.
 //!
-//! In declarative configuration, with an absolute number of failures:
+//! To use an absolute number of failures instead:
 //!
 //! ```yaml
 //! plugins:
@@ -24,46 +24,24 @@
 //!       half_open_requests: 3
 //! ```
 //!
-//! Without a percentage, a single failure in the trial opens the circuit again. If some of the
-//! trial's requests have no result after 10 seconds, as many more requests are let through in
-//! their place. After 5 minutes without a request, for example because the service has another host
-//! now, the trial ends and the circuit closes.
+//! Without a percentage, a single failure in the trial opens the circuit again.
 //!
-//! A request fails if the upstream responds with a status of 500 or higher, too late or not at all.
-//! It also fails if the upstream aborts its response. There are two exceptions. In a trial, only
-//! the response's headers count. And an abort doesn't count if a slow client has kept the upstream
-//! waiting for a second, because the client may have caused it. A body with a `Content-Length` that
-//! stalls for longer than `read_timeout` counts as aborted. A stream without one that is idle for
-//! that long hasn't failed. The statuses 501 and 505 don't count, as clients can cause them with
-//! unusual requests. Nor do WebSocket handshakes that the upstream receives but ignores, or aborted
-//! 4xx responses. Responses of the gateway itself, such as those of `rate-limiting`, don't count.
-//! The plugin has no effect with `aws-lambda` and `azure-functions`, which don't use the service.
-//!
-//! A request is neither a success nor a failure if the client disconnects or sends a broken body
-//! before the upstream has responded, or is still uploading after a second when the upstream
-//! responds or disconnects. In a trial, another request takes its place.
+//! A request fails if the upstream times out, can't be reached, aborts its response, or responds
+//! with a status from 500 other than 501 and 505. The gateway's own responses don't count, nor do
+//! requests whose client disconnects or uploads slowly. The plugin has no effect with `aws-lambda`
+//! and `azure-functions`.
 //!
 //! **Set the service's `read_timeout` below the time that your clients wait.** It is 60 seconds by
-//! default. If clients give up first, an upstream that hangs never opens the circuit. Disconnects
-//! can't count, or any client could open the circuit of a slow but healthy service.
+//! default. If clients give up first, an upstream that hangs never opens the circuit.
 //!
-//! Each service has a circuit of its own, also if the plugin is global. So has each node of a
-//! cluster, and each host that plugins such as `canary` and `route-by-header` send requests to. A
-//! canary that only has another path shares the circuit of the old version. To take single targets
-//! out of an upstream instead, use its health checks.
+//! Each service has its own circuit on each node, and so has each host that `canary` or
+//! `route-by-header` sends requests to. To take single targets out of an upstream, use its health
+//! checks.
 //!
 //! # Monitoring
-//! `GET /circuit-breakers` in the Admin API lists the circuits that have been used:
-//!
-//! ```json
-//! {"data": [{"plugin": {"id": "..."}, "service": {"id": "..."},
-//!   "upstream": {"host": "demo.example.com", "port": 80}, "state": "open", "rejected": 7}]}
-//! ```
-//!
-//! The metric `troop_circuit_breaker_state` counts them, and each change is logged.
-//!
-//! Fixing the service or reverting a change doesn't close its circuit before the next trial. The
-//! reason of rejected requests, in the console and in `GET /requests`, says how long that can take.
+//! `GET /circuit-breakers` in the Admin API lists the circuits with their `state` and the number of
+//! `rejected` requests. The metric `troop_circuit_breaker_state` counts them, and each change is
+//! logged.
 //!
 //! # Scope
 //! Global, service or route.

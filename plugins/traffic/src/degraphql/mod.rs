@@ -9,10 +9,7 @@
 //! ```
 //!
 //! The last request is sent to the service as a POST request to `/graphql`, with this query and
-//! `{"id": "7"}` as its variables. Clients can't run other queries: paths without a DeGraphQL route
-//! get a 404.
-//!
-//! In declarative configuration:
+//! `{"id": "7"}` as its variables. Clients can't run other queries.
 //!
 //! ```yaml
 //! services:

@@ -41,57 +41,29 @@
 //! | `default` | 1, plus the fields inside | Counts the nodes of a response |
 //! | `node_quantifier` | Only the fields inside | Counts how often decorated fields are resolved |
 //!
-//! `score_factor` scales the result, which is then rounded up. `max_cost` limits the cost of a
-//! single query.
+//! The result is multiplied by `score_factor` and rounded up.
 //!
-//! Arguments can be variables. Lists count with their length. Without the argument, its default
-//! value in the schema counts, so clients can't save anything by omitting it. If there is no
-//! default, make the argument mandatory in the schema, because the field isn't multiplied.
+//! Arguments can be variables, and lists count with their length. A missing argument counts with
+//! its default value. If it has none, the field isn't multiplied, so make the argument mandatory in
+//! the schema. Values that a service may read as "no limit" give a query the highest possible cost:
+//! negative numbers, and `null` in place of a default.
 //!
-//! Some values give a query the highest possible cost, because the service may read them as "no
-//! limit" or as a large number. These are negative numbers, and strings that only some languages
-//! read as a number, such as `"1_000"`.
-//!
-//! `null` also has the highest cost if the argument has a default, because the service then doesn't
-//! get that default. Troop ignores `null` if the argument has no default, or if another argument in
-//! the same list of the decoration has a number. So `first: null, last: 10` multiplies by 10.
-//!
-//! A body without a `Content-Type` is read and proxied as `application/json`.
-//!
-//! To know the types in a query, Troop asks the service for its schema (introspection) at the
-//! service's own path. The first query after a start waits for the response, for at most 5 seconds.
-//! With `pass_all_downstream_headers`, Troop sends the client's headers too.
-//!
-//! If the service's host is an upstream, Troop asks its first target whose weight isn't 0, even if
-//! it is unhealthy, and sends the upstream's `host_header`. The service's TLS options apply. After
-//! a failure, Troop keeps the last schema and retries after 30 seconds.
-//!
-//! If the service doesn't allow introspection, a decoration of `Person.friends` applies to the
-//! field `friends` of all types. So queries can cost more than they should. Default values are
-//! unknown too, so a field isn't multiplied if its argument is missing or `null`: make such
-//! arguments mandatory in the schema, or allow introspection for Troop.
+//! Troop asks the service for its schema (introspection), at the service's own path. If the service
+//! doesn't allow that, a decoration of `Person.friends` applies to the field `friends` of all
+//! types, and default values are unknown.
 //!
 //! # Requests
-//! All operations of a batch count. A fragment counts wherever it is used. Fields with `@skip` and
-//! `@include` count too.
-//!
+//! All operations of a batch count, and so do fields with `@skip` and `@include`.
 //! [Automatic persisted queries](https://www.apollographql.com/docs/apollo-server/performance/apq)
-//! work: Troop remembers recent documents by their hash, and asks clients for those that it doesn't
-//! know.
+//! work.
 //!
-//! The query and its variables must all be in the URL, or all in the body.
 //! Requests whose cost is unknown are rejected: WebSockets, file uploads, and documents that are
-//! stored on the server. Use a route without this plugin for them. Requests without a query, for
-//! example for a web page at the same path, cost 1.
-//!
-//! A request refers to a stored document if it has an `id`, `documentId`, `docId`, `doc_id` or
-//! `queryId` that isn't `null`.
-//!
-//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
+//! stored on the server (`id`, `documentId`, `docId`, `doc_id` or `queryId`). Use a route without
+//! this plugin for them.
 //!
 //! Windows, strategies and headers work as in
 //! [rate-limiting-advanced](rate-limiting-advanced.md#windows), but queries over a limit don't
-//! count. Invalid and too expensive ones count 1.
+//! count.
 //!
 //! # Scope
 //! Global, service, route or consumer. Bodies that aren't GraphQL are rejected, so use a global

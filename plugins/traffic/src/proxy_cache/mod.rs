@@ -6,8 +6,7 @@
 //!   -d 'config.content_type[]=application/json; charset=utf-8'
 //! ```
 //!
-//! Only responses with one of the media types in `content_type` are cached, and parameters such as
-//! `charset` have to be the same.
+//! [Cache responses](../how-to/cache.md) shows what to do if you get no hits.
 //!
 //! The `X-Cache-Status` response header shows what happened:
 //!
@@ -20,9 +19,8 @@
 //! | `Bypass` | The request or the response can't be cached. |
 //!
 //! # Cache key
-//! A cached response is only served to requests that look the same to the upstream. Otherwise users
-//! could get each other's responses, or an attacker could change the response that others get
-//! (cache poisoning). The cache key consists of:
+//! A cached response is only served to requests that look the same to the upstream. The cache key
+//! consists of:
 //!
 //! - The consumer, route, method, path, query string and scheme, and the service's address
 //! - Headers that other plugins have set, such as those from `forward-auth`, `opa` or a
@@ -41,9 +39,8 @@
 //! doesn't, add them to `vary_headers`. If one of the headers above has no effect on responses and
 //! prevents hits, add it to `ignore_headers`.
 //!
-//! Headers are compared as earlier plugins have left them. Once a later plugin, such as
-//! `post-function`, has set a header, all headers are compared. Add that one to `ignore_headers` if
-//! it is the same for all clients.
+//! If a later plugin, such as `post-function`, sets a header, all headers become part of the key.
+//! Add that one to `ignore_headers` if it is the same for all clients.
 //!
 //! # What isn't cached
 //! - Responses with `Set-Cookie`, or with `Cache-Control: private` or `no-store`. To cache them,
@@ -58,16 +55,12 @@
 //! with a malformed header, all clients get it until it expires.
 //!
 //! # With plugins that change responses
-//! The cache stores the upstream's response, and plugins such as `response-transformer` change each
-//! hit as they changed the miss. So the cache also contains the fields that they remove. Whether a
-//! response can be cached depends on its headers after these changes. `jq` runs once, before a
-//! response is cached: clear the cache after changing its program.
+//! The cache stores the upstream's response, including the fields that plugins such as
+//! `response-transformer` remove from each hit. `jq` runs before a response is cached, so clear the
+//! cache after changing its program.
 //!
-//! Lua code also runs on the upstream's response for each hit, unless it mentions something that
-//! tells hits from misses, such as `kong.response.get_source`. As in Kong, such code finds its own
-//! changes in the cache, and must skip hits. A response is stored as it is after that code, and
-//! after `grpc-gateway` and the proxies for LLMs and MCP. So a transformer that runs
-//! before one of them makes its changes to a hit a second time.
+//! Lua code runs for each hit too. If it can tell hits from misses, for example with
+//! `kong.response.get_source`, the cache stores its changes, and it must skip hits.
 //!
 //! # Cache-Control
 //! By default, responses are cached for `cache_ttl` seconds. With `cache_control`, upstreams decide
@@ -75,63 +68,37 @@
 //! Clients can then send `no-store`, `no-cache`, `max-age`, `max-stale`, `min-fresh` and
 //! `only-if-cached`, and requests with `Authorization` aren't cached.
 //!
-//! The upstream's `Age` is subtracted from `s-maxage` and `max-age`. The `Age` of a hit only counts
-//! the time in Troop's cache.
-//!
 //! # Concurrent misses
 //! If several requests to a node need the same response, one of them fetches it, and the others
 //! wait for at most `lock_timeout` in all. After that, each of them goes to the upstream. Set the
 //! timeout to more than twice the time that your upstream needs.
 //!
-//! - If the response can't be cached, the waiting requests all go to the upstream. Additional
-//!   requests for it don't wait for the next 10 seconds, unless one of them is cached. If the
-//!   response was one such as 206 or 304, only requests with a range or a condition skip the wait.
-//! - If the fetching client disconnects, one of the waiting requests takes over. That also happens
-//!   if the body is still being sent after half of `lock_timeout`, for example to a slow client.
-//!
 //! # Stale responses
-//! With `cache_control` and `serve_stale`, upstreams can allow responses to be served for some
-//! seconds after they have become stale (RFC 5861):
-//!
-//! ```text
-//! Cache-Control: max-age=60, stale-while-revalidate=30, stale-if-error=3600
-//! ```
+//! With `cache_control` and `serve_stale`, upstreams can allow responses to be served after they
+//! have become stale (RFC 5861). The [how-to](../how-to/cache.md) has an example.
 //!
 //! With **`stale-while-revalidate`**, clients get the stale response while Troop fetches a new one
-//! in the background. That request is a copy of a client's request. It appears in logs and metrics,
-//! but doesn't count against rate limits. Clients that send `max-age` or `min-fresh` wait for the
-//! new response.
+//! with a copy of a client's request. The copy appears in logs and metrics, but doesn't count
+//! against rate limits.
 //!
 //! Only GET and HEAD requests are copied, and only if all of their plugins allow it. Otherwise, one
 //! client waits for the new response while the others get the stale one. These plugins don't allow
 //! it: `ai-proxy`, `ai-proxy-advanced`, `ai-response-transformer`, `ext-proc`, `grpc-gateway`,
 //! `grpc-web`, `jq`, `oas-validation`, `post-function`, `pre-function`, `response-ratelimiting`,
-//! `usage-page`, Lua plugins, and your own Rust plugins unless they are `copyable`. Requests to an
-//! MCP endpoint aren't copied either. With `request-deadline`, a copy has as much time as a
-//! request.
+//! `usage-page`, Lua plugins, and your own Rust plugins unless they are `copyable`.
 //!
 //! With **`stale-if-error`**, clients get the stale response instead of 500, 502, 503 or 504. This
-//! includes Troop's own errors, such as timeouts and open circuits. Health checks and
-//! `circuit-breaker` still count the failure. Clients can send this directive too, to set their own
-//! limit for a response that is still stored.
-//!
-//! A rejection by a plugin such as `request-termination` isn't replaced. Neither is a body that
-//! breaks off, nor the response to a request with `no-cache`.
+//! includes Troop's own errors, such as timeouts and open circuits.
 //!
 //! With `serve_stale`, responses with `must-revalidate`, `proxy-revalidate` or **`s-maxage`** are
 //! never served stale (RFC 9111, section 4.2.4). If you set `storage_ttl`, it must cover the stale
 //! time.
 //!
-//! A stale response is deleted when the next fetch gets a success or redirect that can't be cached,
-//! 401, 403, 404, 410, or a plugin's response. Until that fetch ends, `stale-while-revalidate`
-//! still serves it.
-//!
 //! # Memory
 //! All plugins share `mem_cache_size`. When it is full, the least recently used responses are
 //! removed. To clear the cache, send `DELETE /proxy-cache` to the Admin API. To remove one
 //! response, use `DELETE /proxy-cache/KEY` with the value of `X-Cache-Key`. Both apply to all
-//! nodes. Removing one response returns 404 if no node had it, and 204 if one had it or can't be
-//! asked.
+//! nodes.
 //!
 //! # Redis
 //! With `strategy: redis`, responses are in Redis instead, and all nodes share them:

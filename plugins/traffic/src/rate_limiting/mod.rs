@@ -4,19 +4,12 @@
 //! curl http://localhost:8001/plugins -d name=rate-limiting -d config.minute=5
 //! ```
 //!
-//! The sixth request in the same minute is rejected:
+//! The sixth request in the same minute gets 429 with `Retry-After`. Responses have headers such as
+//! `X-RateLimit-Limit-Minute` and `X-RateLimit-Remaining-Minute` for each window.
+//! `RateLimit-Limit`, `RateLimit-Remaining` and `RateLimit-Reset` describe the window with the
+//! fewest requests left.
 //!
-//! ```text
-//! HTTP/1.1 429 Too Many Requests
-//! X-RateLimit-Limit-Minute: 5
-//! X-RateLimit-Remaining-Minute: 0
-//! RateLimit-Limit: 5
-//! RateLimit-Remaining: 0
-//! RateLimit-Reset: 40
-//! Retry-After: 40
-//! ```
-//!
-//! In declarative configuration, with limits shared by all nodes of a cluster:
+//! To share the limits between all nodes of a cluster:
 //!
 //! ```yaml
 //! plugins:
@@ -33,22 +26,16 @@
 //! `redis` policy and no `sync_rate`. Changing a limit doesn't reset its counters, but you can
 //! [read and reset a consumer's](../reference/traffic.md#quotas).
 //!
-//! Requests are counted per consumer, or per client IP address if there is no consumer. To count by
-//! something else, set `limit_by`. Requests that lack it are also counted by IP address.
+//! Requests are counted per consumer, or by what `limit_by` says. Requests without that are counted
+//! by IP address.
 //!
 //! Clients without credentials share the limit of the `anonymous` consumer. To count them by IP
 //! address, add the plugin to this consumer, with `limit_by: ip`.
 //!
-//! IPv6 addresses with the same first 64 bits count as one client, because each client usually has
-//! that many. With `limit_by: header`, clients can avoid the limit by changing the header, unless a
-//! proxy in front of Troop sets it.
+//! IPv6 addresses with the same first 64 bits count as one client. With `limit_by: header`, clients
+//! can avoid the limit by changing the header, unless a proxy in front of Troop sets it.
 //!
-//! Successful responses have the same headers. `X-RateLimit-*` covers each window, `RateLimit-*`
-//! only the one with the fewest requests left.
-//!
-//! A request of a known consumer that the gateway rejects without passing it on doesn't use
-//! up `day`, `month` or `year`. The same goes for the statuses in `uncounted_statuses`. Shorter
-//! windows count these requests, as they protect the service.
+//! A known consumer's request that the gateway rejects doesn't use up `day`, `month` or `year`.
 //!
 //! # Plans
 //! A plan is a consumer group whose limit has a named `quota`:
@@ -66,8 +53,7 @@
 //! the quota, which are the windows of a day or more.
 //!
 //! On an MCP route, the quota only counts tool calls, each as the `cost` of its
-//! [tool](ai-mcp-proxy.md). A call that ends with a JSON-RPC error doesn't count. A client without
-//! quota can still connect, and the model reads why its calls fail.
+//! [tool](ai-mcp-proxy.md). A call that ends with a JSON-RPC error doesn't count.
 //! [Sell an API](../how-to/sell-an-api.md) has a whole example.
 //!
 //! # Policies
@@ -77,27 +63,15 @@
 //! | `cluster` | Shared across a [cluster](../reference/cluster.md#rate-limits-across-nodes) |
 //! | `redis` | In Redis, under Kong's keys, so Troop and Kong can share them |
 //!
-//! The default is `cluster` on the members of a cluster and on nodes with followers, and otherwise
-//! `local`.
+//! `cluster` is the default on the members of a cluster and on nodes with followers. It also works
+//! [with PostgreSQL](../reference/postgres.md#limits), and keeps a single node's counts through
+//! restarts. With `database = off`, it works like `local`, whose counts end with a restart.
 //!
-//! With `cluster`, limits are exact while the nodes are connected. So are the `Remaining` headers,
-//! unless a client is so fast that nodes get
-//! [batches](../reference/cluster-limits.md#how-requests-are-counted) for it. With
-//! `database = postgres`, nodes
-//! [exchange their counts](../reference/postgres.md#limits) through the database every 200 ms. A
-//! single node with the embedded store saves its counts every 5 to 60 seconds and when it stops.
-//! With `database = off`, this policy works like `local`, whose counts end with a restart.
-//!
-//! With `redis`, each request takes one round trip. If you set `sync_rate`, nodes count locally and
-//! sync at that interval. Between syncs, a node can exceed the limit by one request, plus whatever
-//! other nodes let through. A client's first request in a window still waits for Redis. Its first
-//! request after a pause waits too, but for at most 100 ms.
+//! With `redis`, each request takes one round trip. If you set `sync_rate`, nodes count locally, so
+//! clients can exceed the limit between syncs.
 //!
 //! If the counters are unavailable, each node allows its
-//! [share of what a client has left](../reference/cluster-limits.md#outages), and adds that to the
-//! counters afterward. Only the first requests of an outage wait for the timeout, which is
-//! `redis.timeout`, or 500 ms with `cluster`. Set `fault_tolerant` to `false` to return 500
-//! instead.
+//! [share of what a client has left](../reference/cluster-limits.md#outages).
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group. Without a `quota`, two instances share

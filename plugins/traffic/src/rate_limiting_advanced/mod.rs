@@ -9,7 +9,7 @@
 //! This allows 10 requests per minute and 100 per hour. The first limit belongs to the first
 //! window, and so on. Responses have the same headers as with [rate-limiting](rate-limiting.md).
 //!
-//! In declarative configuration, with limits for members of a consumer group that all nodes share:
+//! To give the members of a consumer group their own limit:
 //!
 //! ```yaml
 //! consumer_groups:
@@ -28,39 +28,21 @@
 //! A sliding window always covers the last `window_size` seconds. Requests of the previous window
 //! count in proportion to the part that the sliding window still covers. Rejected requests count
 //! too, so a client must slow down before it gets more responses. To change this, set
-//! `disable_penalty`. Fixed windows start again with a count of 0.
+//! `disable_penalty`.
 //!
 //! # Clients
 //! Requests are counted per consumer, or by something else with `identifier`. With
 //! `compound_identifier: [consumer, path]`, each combination has its own counters. A request
 //! without the header, path or consumer is counted by its credential or IP address.
 //!
-//! Plugins with the same `namespace` share their counters, wherever they are configured. Without
-//! one, each plugin gets its own, which stays the same after reloads.
-//!
 //! # Strategies
-//! | `strategy` | Counters |
-//! |---|---|
-//! | `local` | In memory, separate on each node |
-//! | `cluster` | Shared across a [cluster](../reference/cluster.md#rate-limits-across-nodes) |
-//! | `redis` | In Redis |
-//!
-//! With `redis`, a `sync_rate` of 0 asks Redis for each request. With a higher one, nodes count
-//! locally and sync after that many seconds. With -1, all counters are local, whatever the strategy
-//! is. In a cluster, the default is `cluster`. If the counters are unavailable, each node allows
-//! its [share of what is left](../reference/cluster-limits.md#outages).
-//!
-//! With a `sync_rate` above 0, a client's first request in a window waits for Redis, for up to
-//! twice its timeout. Its first request after a pause waits for at most 100 ms. Once the node has
-//! found that Redis is silent, it reconnects in the background, and requests don't wait for that.
-//!
-//! With `cluster` and sliding windows, a client's first request in a window waits until the node
-//! knows how many it sent in the previous one. Close to the limit, further requests wait for a
-//! count of all nodes, too.
+//! Counters are kept on each node (`local`), across a [cluster](../reference/cluster-limits.md)
+//! (`cluster`), or in Redis (`redis`). With a `sync_rate` of -1, they are always local. If they are
+//! unavailable, each node allows its
+//! [share of what is left](../reference/cluster-limits.md#outages).
 //!
 //! # Redis
-//! `redis` contains the address of one server, or of several that take over for each other. With
-//! Redis Sentinel, the node asks the Sentinels for the current master, and again after a failover:
+//! With Redis Sentinel, the node asks the Sentinels for the current master:
 //!
 //! ```yaml
 //! plugins:
@@ -82,45 +64,13 @@
 //!           - {host: sentinel-3.example.com, port: 26379}
 //! ```
 //!
-//! The node asks each Sentinel once per second. In a planned failover, it writes to the old master
-//! for about a second after the first Sentinel names the new one. These writes are lost, including
-//! purges of a cache, and commands that are under way at the switch fail. `sentinel_username` needs
-//! permission for `SENTINEL MASTER`. Without it, the node only switches when the old master is
-//! demoted, about 10 seconds later.
+//! In a planned failover, about a second of writes is lost, including purges of a cache. Give
+//! `sentinel_username` permission for `SENTINEL MASTER`, or the node switches about 10 seconds
+//! later.
 //!
-//! While no Sentinel answers, the node keeps its connection to the master. If that is lost, it
-//! doesn't reconnect to the last known master, which may no longer be the current one.
-//!
-//! With Redis Cluster, `cluster_nodes` contains some of the nodes. They know the others. If a
-//! master is down, all requests that need a counter on it are affected. Each window has its own
-//! counter, and a sliding window also needs the previous one, so a request can depend on several
-//! masters:
-//!
-//! ```yaml
-//! plugins:
-//!   - name: rate-limiting-advanced
-//!     service: demo
-//!     config:
-//!       limit: [100]
-//!       window_size: [60]
-//!       strategy: redis
-//!       sync_rate: 0
-//!       namespace: demo
-//!       redis:
-//!         cluster_nodes:
-//!           - {ip: redis-1.example.com, port: 6379}
-//!           - {ip: redis-2.example.com, port: 6379}
-//! ```
-//!
-//! `ssl` applies to all servers and Sentinels. If the nodes of a cluster know each other by IP
-//! address, set `server_name` to the name in their certificates. `troop_redis_connected` in the
-//! [metrics](../reference/metrics.md) shows which servers are connected.
-//!
-//! # Throttling
-//! With `throttling.enabled`, a request over the limit waits for `throttling.interval` seconds and
-//! tries again, up to `throttling.retry_times` times. At most `throttling.queue_limit` requests
-//! wait on each node; others are rejected immediately. A request counts only once: when it passes,
-//! or as a penalty when it is finally rejected.
+//! For Redis Cluster, list some of its nodes, as in
+//! `cluster_nodes: [{ip: redis-1.example.com, port: 6379}]`. If they know each other by IP address
+//! and use TLS, set `server_name` to the name in their certificates.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -7,8 +7,6 @@
 //!   -d 'config.mirrors[1].service=shadow' -d 'config.mirrors[1].percentage=10'
 //! ```
 //!
-//! This way, a new version can be tried with real traffic:
-//!
 //! ```yaml
 //! services:
 //!   - name: shadow
@@ -26,19 +24,12 @@
 //! including credentials and the request ID. From the mirror's service, it takes the address, the
 //! protocol, the TLS options and the timeouts. That service's path and plugins don't apply.
 //!
-//! A request is copied when it has passed all plugins, just before it is proxied. With
-//! `request_buffering`, that is after its body has arrived. Requests that were rejected or answered
-//! from a cache aren't copied. Neither are WebSockets, a cache's revalidations in the background,
-//! or the requests that `ai-mcp-proxy` sends for tools.
+//! A request is copied just before it is proxied, so rejected requests and cache hits aren't.
+//! Neither are WebSockets, or the requests that `ai-mcp-proxy` sends for tools.
 //!
-//! A client's request never waits for a mirror's response, and a mirror that hangs doesn't make it
-//! fail. The body is copied while it is forwarded, and a copy is never retried.
-//!
-//! A copy is dropped if its mirror falls behind by `max_backlog`, if the mirror already has
-//! `max_concurrent` copies, or if all mirrors of the node together have 1,024 copies or 64 MiB of
-//! bodies. While three quarters of the node's connections to upstreams are in use, a copy that
-//! takes more than a second is canceled, and counts as failed. `troop_mirrored_requests_total`
-//! counts copies by their `result`: `sent`, `failed` or `dropped`.
+//! Clients never wait for a mirror. A copy isn't retried, and is dropped if it exceeds
+//! `max_backlog`, `max_concurrent` or the [node's limits](../reference/limits.md#sizes).
+//! `troop_mirrored_requests_total` counts copies by their `result`: `sent`, `failed` or `dropped`.
 //!
 //! # Scope
 //! Route.

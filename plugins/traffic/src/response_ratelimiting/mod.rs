@@ -15,34 +15,18 @@
 //!       video: {day: 10, second: null, minute: null, hour: null, month: null, year: null}
 //! ```
 //!
-//! The upstream sends the cost in a response header, which is removed before the client gets the
-//! response:
-//!
-//! ```text
-//! X-Kong-Limit: video=2
-//! ```
+//! The upstream sends the cost in a header such as `X-Kong-Limit: video=2`, which clients don't
+//! get.
 //!
 //! Once the limit is used up, a response with a cost is replaced by an empty 429. Set
 //! `block_on_first_violation` to reject all further requests before they reach the upstream. Since
-//! the cost is only known after the response, concurrent requests can exceed the limit. A negative
-//! cost adds to what is left.
+//! the cost is only known after the response, concurrent requests can exceed the limit.
 //!
 //! Clients see the limit in `X-RateLimit-Limit-video-day` and `X-RateLimit-Remaining-video-day`.
 //! The upstream gets `X-RateLimit-Remaining-video`. Operators can
 //! [read and reset a consumer's usage](../reference/traffic.md#quotas).
 //!
-//! # Policies
-//! | `policy` | Counters |
-//! |---|---|
-//! | `local` | In memory, separate on each node |
-//! | `cluster` | Shared across a [cluster](../reference/cluster.md#rate-limits-across-nodes). |
-//! | `redis` | In Redis, under Kong's keys, with a round trip before each request is proxied |
-//!
-//! Outside a cluster, `cluster` works as in [rate-limiting](rate-limiting.md).
-//!
-//! If the counters are unavailable, each node allows its
-//! [share of what a client has left](../reference/cluster-limits.md#outages), and adds that to the
-//! counters afterward. Set `fault_tolerant` to `false` to return 500 instead.
+//! Policies and outages work as in [rate-limiting](rate-limiting.md#policies).
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group. Two instances share counters if their

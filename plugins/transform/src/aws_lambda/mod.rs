@@ -20,8 +20,7 @@
 //! 5. The role of a Kubernetes service account in EKS
 //! 6. The role of an EC2 instance
 //!
-//! To use them to assume another role, set `aws_assume_role_arn`. Temporary credentials are
-//! replaced five minutes before they expire.
+//! To use them to assume another role, set `aws_assume_role_arn`:
 //!
 //! ```yaml
 //! plugins:
@@ -44,10 +43,6 @@
 //! In an API Gateway's event, `apiId` is the route's ID and `stage` is `$default`. `accountId` is
 //! from the function's ARN, or else `anonymous`. With payload format 2.0, a result without
 //! `statusCode` becomes the JSON body of a 200.
-//!
-//! If an authentication plugin has `run_on_preflight: false`, it lets `OPTIONS` requests pass
-//! without credentials. These only reach the function if they are CORS preflight requests and the
-//! event contains the method, as with `awsgateway_compatible` or `forward_request_method`.
 //!
 //! # Scope
 //! Global, service, route or consumer.

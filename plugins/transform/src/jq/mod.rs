@@ -19,18 +19,13 @@
 //!     response_if_status_code: [200, 201]
 //! ```
 //!
-//! Programs only see bodies whose `Content-Type` is in `request_if_media_type` or
-//! `response_if_media_type`, without its parameters. Bodies that are compressed with gzip are
-//! decompressed first. With `response_jq_program`, clients always get complete bodies, even if
-//! they ask for a part (`Range`).
+//! Programs only see bodies whose type is in `request_if_media_type` or `response_if_media_type`.
+//! Bodies that are compressed with gzip are decompressed first. `application/json` also stands for
+//! types such as `application/vnd.api+json`.
 //!
-//! `application/json` also stands for types such as `application/vnd.api+json`. Many services read
-//! JSON whatever its type is. So a request with JSON of another type, such as `text/plain`, is
-//! rejected if the program would change it.
-//!
-//! Services in Go and .NET read `Admin` as `admin`. So `del(.admin)` rejects a request with
-//! `Admin`, which it would have removed in the other spelling. If these are different fields, name
-//! both in the program, as in `del(.admin, (.Admin | empty))`.
+//! Services in Go and .NET read `Admin` as `admin`, so `del(.admin)` rejects a request with
+//! `Admin`. If these are different fields, name both in the program, as in
+//! `del(.admin, (.Admin | empty))`.
 //!
 //! Forms are proxied unchanged. If your service also accepts its fields in a form, add
 //! `request-validator` with a `body_schema`: it only lets `allowed_content_types` pass.
@@ -39,10 +34,8 @@
 //! Most programs for jq 1.7 work. These are the known differences:
 //!
 //! - `input`, `inputs`, `$ENV`, `fromstream`, `truncate_stream`, SQL-style functions and modules
-//!   are missing. Programs that use them are rejected when you configure the plugin. `env` is
-//!   empty.
-//! - Regular expressions have no lookahead, such as `b(?=c)`, no lookbehind and no backreferences.
-//!   Such programs are rejected too, or fail when they run if they compute the expression.
+//!   are missing, and `env` is empty.
+//! - Regular expressions have no look-around and no backreferences.
 //! - An update that only deletes some of its paths, such as `(.[0], .[1]) |= select(. > 1)`,
 //!   deletes one after the other, so later elements move, and it creates missing parents. `del` and
 //!   `|= empty` don't.
@@ -50,8 +43,7 @@
 //! A program can have up to 32 KiB. It can take up to a second and 64 MiB of memory, and write up
 //! to 8 MiB.
 //!
-//! A body is never forwarded unchanged if its program fails, because the program might have removed
-//! something secret. The reason is in the log, without values of the body.
+//! If a program fails, the body isn't forwarded, and the reason is in the log.
 //!
 //! # Scope
 //! Global, service, route or consumer.

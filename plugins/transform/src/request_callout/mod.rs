@@ -41,8 +41,7 @@
 //!           custom: {X-Plan: "$(callouts.plan.response.body.name)"}
 //! ```
 //!
-//! To get an OAuth 2.0 token for the service, use [upstream-oauth](upstream-oauth.md) instead. It
-//! shares one token among all clients, and renews it in time.
+//! To get an OAuth 2.0 token for the service, use [upstream-oauth](upstream-oauth.md) instead.
 //!
 //! # Bodies
 //! The fields in `body.custom` are sent as JSON. They are sent as a form if `headers.custom` sets
@@ -57,17 +56,11 @@
 //! In a URL, encode what clients send: `?id=$(ngx.escape_uri(query_params.id))`. Otherwise, they
 //! can choose another path.
 //!
-//! # Other spellings
-//! If `query.custom` sets or removes a parameter, the client's
-//! [other spellings](request-transformer.md#other-spellings) of it aren't forwarded. The same
-//! applies to the parameters in the URL of a callout.
-//!
-//! Likewise, setting `user` in `body.custom` removes the client's `User`, which services in Go and
-//! .NET would read as the same field.
+//! The client's [other spellings](request-transformer.md#other-spellings) of the parameters and
+//! body fields that you set aren't forwarded.
 //!
 //! # Order
-//! Callouts run one after the other, as they are configured. `depends_on` moves a callout behind
-//! others.
+//! Callouts run one after the other. `depends_on` moves a callout behind others.
 //!
 //! # Failures
 //! A callout fails if the service doesn't respond, if its status code is in `http_statuses`, or if
@@ -95,8 +88,6 @@
 //!
 //! To respond instead of the upstream, call `kong.response.exit`. Cached responses are stored after
 //! `response.by_lua` has run, which doesn't run for them again.
-//!
-//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

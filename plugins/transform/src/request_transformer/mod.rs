@@ -26,40 +26,26 @@
 //! | `add` | `name:value` | Adds it if it doesn't exist |
 //! | `append` | `name:value` | Always adds another value, except to multipart forms |
 //!
-//! `replace.uri` changes the path. `http_method` changes the method.
-//!
-//! In queries and forms, the parameters that you don't change keep their order, and new ones come
-//! last. They also keep their encoding, unless it could hide a parameter. For example, some
-//! services split at `;`, so if you change `admin`, the `;` in `a=1;admin=1` is encoded as `%3B`.
-//!
 //! Values can contain templates, such as `$(headers["x-user"])`, `$(uri_captures.id)` or
 //! `$(query_params.page or "1")`. They refer to the request before this plugin's changes, with the
 //! headers that authentication has set. To copy the consumer's name, `add` the header
 //! `X-User:$(headers["x-consumer-username"])`. Also `remove` `X-User`, or clients can forge it.
 //!
-//! Bodies are modified if their `Content-Type` is that of a form or JSON, including types such as
-//! `application/vnd.api+json`. If such a body is too large, malformed or compressed, the request is
-//! rejected: otherwise, clients could send fields that you remove. In an array of JSON,
-//! fields are removed, renamed and replaced in each object. Other bodies are proxied unchanged.
+//! Bodies are modified if their `Content-Type` is that of a form or JSON. In a JSON array, fields
+//! are removed, renamed and replaced in each object. Other bodies are proxied unchanged.
 //!
-//! With `remove.body`, `rename.body` or `replace.body`, bodies without a `Content-Type` and those
-//! of other multipart types, such as `multipart/mixed`, are rejected: some services read them as
-//! forms. JSON that is sent as another type, such as `text/plain`, is rejected if it has one of
-//! these fields, or if it can't be checked.
+//! If you remove, rename or replace fields, bodies that could hide them are rejected. These include
+//! bodies without a `Content-Type`, and JSON with such a field that is sent as `text/plain`.
 //!
 //! Of the headers that control the connection, only `Host` can be changed, and only with `replace`.
 //!
 //! # Other spellings
-//! Many services read `Admin`, `admin[]` or ` admin` in a query or form as `admin`, `user_id` as
-//! `user.id`, and `user[role]` as a part of `user`. If you remove, rename or replace a name, such
-//! other spellings of it are removed, except for the new name of a renamed one.
+//! Many services read `Admin` or `admin[]` as `admin`, `user_id` as `user.id`, and the header
+//! `X_User` as `X-User`. So if you remove, rename or replace a name in a query, a form or a header,
+//! such other spellings of it are removed.
 //!
-//! Likewise, many services read the header `X_User` as `X-User`. If you change a header with `-` in
-//! its name, its other spellings are removed.
-//!
-//! Services in Go and .NET read `Admin` in JSON as `admin`. If you remove, rename or replace a
-//! field, the same is done with its name in another case. To keep `Admin` as a field of its own,
-//! rename it to itself: `Admin:Admin`.
+//! In JSON, these operations also apply to the name in another case. To keep `Admin` as a field of
+//! its own, rename it to itself: `Admin:Admin`.
 //!
 //! # Secrets
 //! The values that you add or replace are [hidden](../reference/security.md#secrets) in logs, in

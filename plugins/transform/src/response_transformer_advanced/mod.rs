@@ -7,17 +7,7 @@
 //!   -d 'config.add.if_status[]=500-599'
 //! ```
 //!
-//! The changes are made in this order, each only for the status codes in its `if_status`:
-//!
-//! | Operation | Format | Effect |
-//! |---|---|---|
-//! | `remove` | `name` | Removes it |
-//! | `rename` | `old:new` | Renames a header if it exists |
-//! | `replace` | `name:value` | Replaces the value if it exists |
-//! | `add` | `name:value` | Adds it if it doesn't exist |
-//! | `append` | `name:value` | Always adds another value |
-//! | `transform` | Lua code | Passes the JSON body to functions |
-//! | `allow.json` | `name` | Removes all fields of a JSON body that aren't listed |
+//! The operations are those of `response-transformer`, followed by `transform` and `allow.json`.
 //!
 //! `remove.headers` can also remove single values: `X-List:a` removes `a` from `X-List: a, b`, and
 //! `Set-Cookie:/^session=/` removes cookies that match the regular expression.
@@ -26,9 +16,8 @@
 //!
 //! # Nested JSON
 //! With `dots_in_keys: false`, names of JSON fields are paths. `[*]` matches all elements of an
-//! array, `[1]` for the first one. Objects that don't exist aren't created. In an array, the
-//! names in `remove.json`, `replace.json` and `allow.json` apply to each object, and `allow.json`
-//! removes the other elements. To add to each object, use a path such as `[*].version`.
+//! array, and `[1]` the first one. Objects that don't exist aren't created. In an array, the names
+//! in `remove.json`, `replace.json` and `allow.json` apply to each object.
 //!
 //! ```yaml
 //! plugins:
@@ -43,10 +32,6 @@
 //!         json_types: [number]
 //! ```
 //!
-//! New values are strings. For other types, set the operation's `json_types`: its first entry is
-//! the type of the first entry in `json`, and so on. A value that should be a number but isn't is
-//! omitted.
-//!
 //! # Lua functions
 //! Each element of `transform.functions` returns a function, which gets the JSON body and returns
 //! the new one:
@@ -58,30 +43,15 @@
 //! end
 //! ```
 //!
-//! If a function returns nothing, the body becomes `null`, and Troop logs a warning.
-//!
 //! If you list fields in `transform.json`, each function is called once for each field instead. It
 //! gets the table that contains the field, the field's key, and the `value` of an entry that has
-//! the form `name:value`. The function changes the table in place:
-//!
-//! ```lua
-//! return function(data, key, value)
-//!   data[key] = value or string.rep("*", #data[key])
-//! end
-//! ```
+//! the form `name:value`. The function changes the table in place.
 //!
 //! The code runs in the same sandbox as that of [`pre-function`](pre-function.md). Bodies can have
 //! up to 1 MiB.
 //!
-//! # Bodies
-//! JSON bodies are only buffered if the configuration changes them, up to 8 MB, and then sent
-//! without `Content-Length`. Those that are compressed with gzip are decompressed and compressed
-//! again. The upstream isn't offered other encodings.
-//!
-//! If a body is too large, malformed, incomplete or encoded otherwise, it can't be modified. It is
-//! still sent if fields would only be added. Otherwise, it might contain what you remove: the
-//! client gets 502. Only a response without `Content-Length` whose buffering is turned off is
-//! aborted instead, as its headers were already sent.
+//! Without functions, bodies have the limits of `response-transformer`. If a body can't be
+//! modified, the client gets 502, unless the plugin would only add fields.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

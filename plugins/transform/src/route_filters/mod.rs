@@ -28,10 +28,9 @@
 //! plugin runs after authentication and limits, and before the transformers, which can be on the
 //! same route.
 //!
-//! A `prefix` is compared by whole segments, and slashes are neither doubled nor lost. With the
-//! example, `/shop` becomes `/v2`, `/shop/cart` becomes `/v2/cart`, and `/shopping` stays as it is.
-//! A rewrite starts from the client's path, whatever `strip_path` says. The service's `path` is put
-//! before the result. Rewrites and redirects keep the query.
+//! A `prefix` is compared by whole segments: `/shop/cart` becomes `/v2/cart`, and `/shopping` stays
+//! as it is. A rewrite starts from the client's path, whatever `strip_path` says. The service's
+//! `path` is put before the result. Rewrites and redirects keep the query.
 //!
 //! A redirect keeps the parts of the request's URL that it doesn't set. If it sets `scheme` without
 //! `port`, it uses that scheme's default port.

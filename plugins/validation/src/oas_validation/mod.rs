@@ -15,7 +15,6 @@
 //! ```
 //!
 //! The last request is rejected with 400 and `query 'page' validation failed with error: ...`.
-//! Without `verbose_response`, clients aren't told what is wrong.
 //!
 //! The specification can be OpenAPI 3.1, 3.0 or 2 (Swagger), as JSON or YAML:
 //!
@@ -48,60 +47,34 @@
 //!
 //! # Paths
 //! The whole path of a request is compared with the paths in the specification. With
-//! `include_base_path`, requests need a prefix before those paths. The prefix is `custom_base_path`
-//! if you set it, or else the specification's `basePath` or the path of one of its `servers`.
-//! Requests for other paths and methods are rejected.
-//!
-//! Many services ignore case, percent-encoding, `;parameters` or a trailing slash in paths, so a
-//! request can reach a more specific operation than it seems to. It must then be valid for both
-//! operations. For example, if the specification has `/users/invite` and `/users/{name}`, a request
-//! for `/users/Invite` is validated against both.
+//! `include_base_path`, these get the prefix in `custom_base_path`, `basePath` or `servers`.
+//! Requests for other paths and methods are rejected. If a service could take a path for several
+//! operations, such as `/users/Invite` for `/users/invite` and `/users/{name}`, the request must be
+//! valid for all.
 //!
 //! # Requests
 //! Parameters in the path, the query, headers and cookies are validated with their `style` and
-//! `explode`. `validate_request_header_params` also applies to cookies.
-//!
-//! An object in the query with `style: form` and `explode: true` only consists of the arguments
-//! that its `properties` name. Others aren't validated with `additionalProperties`, and don't count
-//! for `required`. Use `deepObject` for free-form objects.
+//! `explode`. Objects in the query and names in another case are treated as in
+//! [request-validator](request-validator.md), whose [limits](request-validator.md#limits) apply
+//! too.
 //!
 //! Bodies must have one of the operation's media types. Of these, JSON and forms are validated. If
 //! an operation has no `requestBody`, it accepts any body.
 //!
-//! A body without a `Content-Type` is validated and proxied as `application/json`, because some
-//! services would read it as a form. A URL-encoded form that starts with `{` or `[` is invalid,
-//! because some services would read it as JSON. If the operation accepts a range of types such as
-//! `*/*`, or has no `consumes` in OpenAPI 2, any other body that starts with `{` or `[` is
-//! validated as JSON, unless the schema expects a string.
+//! A body without a `Content-Type` is validated and proxied as `application/json`.
 //!
 //! Properties with `readOnly` are accepted in requests, so your service must ignore them.
 //!
-//! Services in Go and .NET read `Role` as `role`, so the schema of `role` applies to both, and an
-//! object can't have both. If they are different fields for your service, name both in the schema.
-//!
-//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
-//!
 //! In forms, `tags[]` and `tags[0]` are elements of a list, and `user[role]` is a field of an
-//! object. Deeper names such as `items[0][price]` count as additional fields. Other spellings of
-//! the schema's names, such as `Role` or `[role]` for `role`, are invalid.
+//! object. Deeper names such as `items[0][price]` count as additional fields.
 //!
-//! With `query_parameter_check` and `header_parameter_check`, requests can only have parameters and
-//! headers that the specification contains, including those of its security schemes. This also
-//! applies to headers that browsers and other plugins add, so list those in
-//! `allowed_header_parameters`. Headers that identify an authenticated client need no entry.
+//! `header_parameter_check` also applies to headers that browsers and other plugins add, so list
+//! those in `allowed_header_parameters`.
 //!
 //! # Responses
 //! With `validate_response_body`, JSON responses are validated, and others must have one of the
 //! media types for their status code. Responses with a status code that isn't in the specification
 //! aren't validated. Responses can have up to 1 MiB.
-//!
-//! # Try it first
-//! With `notify_only_request_validation_failure` and
-//! `notify_only_response_body_validation_failure`, invalid requests and responses are only logged.
-//!
-//! # Limits
-//! Each request and each response has the [limits](request-validator.md#limits) of
-//! `request-validator`. Forms get no additional time for their size.
 //!
 //! # Scope
 //! Global, service, route or consumer.

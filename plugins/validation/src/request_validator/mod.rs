@@ -8,8 +8,7 @@
 //! curl http://localhost:8000/demo/anything -H 'Content-Type: application/json' -d '{"query": 1}'
 //! ```
 //!
-//! The last request is rejected with `{"message":"request body doesn't conform to schema"}`. To
-//! tell clients what is wrong, set `verbose_response`.
+//! The last request is rejected with `{"message":"request body doesn't conform to schema"}`.
 //!
 //! # Bodies
 //! With `version` set to `draft4`, `draft6`, `draft7`, `draft201909` or `draft202012`,
@@ -50,21 +49,12 @@
 //!
 //! Strings can't be empty, unless there is a `len_min` of 0.
 //!
-//! Only JSON bodies are validated: those of type `application/json`, `text/json` or with a type
-//! that ends in `+json`, and those without a `Content-Type`. A missing body counts as `{}`. Bodies
-//! of other types in `allowed_content_types` pass as they are. A request with neither a body nor a
-//! `Content-Type` needs no allowed type, but `{}` must match the schema.
-//!
-//! A body without a `Content-Type` is proxied as `application/json`, because some services would
-//! read it as a form.
+//! Only JSON bodies (`application/json`, `text/json` and `+json`) and those without a
+//! `Content-Type` are validated. A missing body counts as `{}`. Bodies of other types in
+//! `allowed_content_types` pass as they are.
 //!
 //! Services in Go and .NET read `Role` as `role`, so the schema of `role` applies to both, and an
 //! object can't have both. If they are different fields for your service, name both in the schema.
-//!
-//! JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
-//!
-//! The parameters of `Content-Type` must be those in `allowed_content_types`, except that
-//! `charset=utf-8` can be added or omitted.
 //!
 //! # Parameters
 //! `parameter_schema` describes parameters as in OpenAPI. Their schemas are always JSON Schema
@@ -99,14 +89,11 @@
 //!
 //! # Limits
 //! Validating a request with JSON Schema can take 50 ms of processor time, and 1 ms more for each
-//! KiB of its body. Ordinary requests need a small part of that. Patterns with look-around or
-//! backreferences, and alternatives in recursive schemas, can need more. Such requests are rejected
-//! with `request is too complex to validate`. So are those with a name of more than 1 KiB, if the
-//! schema has `patternProperties`. A string with `format: regex` can have 4 KiB.
+//! KiB of its body. Patterns with look-around or backreferences, and alternatives in recursive
+//! schemas, can need more. Such requests are rejected.
 //!
-//! A schema can have 4,000 different references, or 400 if it has `unevaluatedProperties` or
-//! `unevaluatedItems`. References inside `allOf`, `anyOf` and similar keywords count several times:
-//! one that is inside two of them counts as three.
+//! A schema can have 4,000 references, or 400 if it has `unevaluatedProperties` or
+//! `unevaluatedItems`. Those inside `allOf` or `anyOf` count several times.
 //!
 //! # Scope
 //! Global, service, route or consumer.
