@@ -39,15 +39,15 @@ fn compare(wanted: &BTreeMap<PathBuf, String>) {
 
 #[test]
 fn plugin_pages_are_up_to_date() {
-    let mut pages: BTreeMap<PathBuf, String> = PLUGINS
-        .iter()
-        .map(|p| {
-            (
-                Path::new("docs/plugins").join(format!("{}.md", p.name)),
-                page(p),
-            )
-        })
-        .collect();
+    let (mut plugins, mut records) = (Vec::from_iter(PLUGINS.iter()), Records::default());
+    // Records are described where most readers look for them.
+    plugins.sort_by_key(|plugin| (!BASIC_PLUGINS.contains(&plugin.name), plugin.name));
+
+    let mut pages = BTreeMap::new();
+    for plugin in plugins {
+        let path = Path::new("docs/plugins").join(format!("{}.md", plugin.name));
+        pages.insert(path, page(plugin, &mut records));
+    }
     pages.insert("docs/plugins/README.md".into(), index());
     compare(&pages);
     for entry in std::fs::read_dir(root().join("docs/plugins"))
@@ -105,7 +105,7 @@ fn missing_plugins() -> String {
 }
 
 /// The page of a plugin: its documentation, and its configuration.
-fn page(plugin: &Descriptor) -> String {
+fn page(plugin: &Descriptor, records: &mut Records) -> String {
     let mut out = format!(
         "# {}\n\n{}\n",
         plugin.name,
@@ -135,6 +135,7 @@ fn page(plugin: &Descriptor) -> String {
     .expect("a string");
     let (mut rows, mut unused) = (Vec::new(), Vec::new());
     fields((plugin.config)(), "", &Value::Null, &mut rows, &mut unused);
+    let rows = records.without_repeated(plugin.name, &rows);
     if rows.is_empty() {
         out.push_str("This plugin has no options.\n");
     } else {
@@ -150,6 +151,55 @@ fn page(plugin: &Descriptor) -> String {
         }
     }
     out
+}
+
+const BASIC_PLUGINS: [&str; 4] = [
+    "ai-proxy",
+    "http-log",
+    "rate-limiting",
+    "rate-limiting-advanced",
+];
+
+/// The rows of the records that pages have described, each with its plugin and name.
+#[derive(Default)]
+struct Records(BTreeMap<Vec<String>, (String, String)>);
+
+impl Records {
+    /// A shorter record is quicker to read than a link.
+    const MIN_FIELDS: usize = 6;
+
+    /// Replaces the rows of each record that an earlier page has too by a link to that page.
+    fn without_repeated(&mut self, plugin: &str, mut rows: &[String]) -> Vec<String> {
+        let (mut kept, mut described) = (Vec::new(), Vec::new());
+        'rows: while let Some(first) = rows.first() {
+            let field = first.split('`').nth(1).expect("the name of a field");
+            for (end, _) in field.match_indices('.') {
+                let name = &field[..end];
+                if described.contains(&name) {
+                    continue;
+                }
+                let start = format!("| `{name}.");
+                let own = rows.iter().map_while(|row| row.strip_prefix(&start));
+                let own: Vec<String> = own.map(str::to_owned).collect();
+
+                if let Some((page, other)) = self.0.get(&own).filter(|(page, _)| page != plugin) {
+                    let link = format!("[{page}]({page}.md#configuration)");
+                    kept.push(format!(
+                        "| `{name}.*` | | | Like `{other}.*` of {link}. |\n"
+                    ));
+                    rows = &rows[own.len()..];
+                    continue 'rows;
+                }
+                if own.len() >= Self::MIN_FIELDS {
+                    (self.0.entry(own)).or_insert((plugin.to_owned(), name.to_owned()));
+                }
+                described.push(name);
+            }
+            kept.push(first.clone());
+            rows = &rows[1..];
+        }
+        kept
+    }
 }
 
 /// Fields without more to say are listed below the table.
