@@ -29,7 +29,8 @@
 //! ```
 //!
 //! The plugin reads OpenAI's chats and the `input` of its Responses API. For Anthropic's clients,
-//! and with `llm_format: anthropic`, messages of the system are added to `system`.
+//! and with `llm_format: anthropic`, messages of the system are added to `system`. Requests for
+//! embeddings stay as they are.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -21,11 +21,13 @@
 //!
 //! All messages of the user are checked together. For completions, `prompt` and `suffix` are
 //! checked together, and for the Responses API and embeddings, `input`. `system`, `instructions`
-//! and the results of tools are only checked with `match_all_roles`.
+//! and the results of tools are only checked with `match_all_roles`. Without that option, a request
+//! that only adds results to an earlier response needn't match `allow_patterns`.
 //!
 //! If an earlier plugin responds or calls another server, as
 //! [ai-request-transformer](ai-request-transformer.md) does, the prompt is checked twice: before
-//! that plugin, and after all changes.
+//! that plugin, and after all changes. If the body isn't a prompt yet, the first check only looks
+//! for `deny_patterns`.
 //!
 //! The patterns can't have look-around and backreferences. Clients can express the same in many
 //! ways, so don't rely on patterns alone to protect data.

@@ -77,21 +77,25 @@
 //! ```
 //!
 //! A rule matches if all of its conditions do. These have the same
-//! [types as in budgets](ai-rate-limiting-advanced.md#policies). `model` matches a target's name,
-//! its alias or its Azure deployment.
+//! [types as in budgets](ai-rate-limiting-advanced.md#policies). `consumer_group` also matches
+//! groups from a token or a directory. `model` matches a target's name, its alias or its Azure
+//! deployment.
 //!
 //! A target that a client may not use is no fallback for it, and isn't in its `GET /models`.
 //!
 //! Prefer `allow` if clients choose the model's name, as a provider may have several for a model.
-//! With `preserve`, rules can't have a `model`.
+//! If a rule has a `model`, fields such as `fallbacks` get a 400, and the route type can't be
+//! `preserve`.
 //!
 //! # Conversations
 //! Troop [seals the IDs](ai-proxy.md#conversations) of the Responses API for their consumer. A
-//! request with such an ID goes to the provider's account that has issued it, and doesn't fail
-//! over. If you replace an API key, keep the order and the weights of the targets.
+//! request with such an ID goes to the provider's account that has issued it, and doesn't fail over
+//! to another account. If you replace an API key, keep the order and the weights of the targets.
 //!
-//! With several accounts, IDs are sealed even with `seal_conversations: false`, unless
-//! `consistent-hashing` keeps the request with its account.
+//! With several accounts, IDs are sealed even without authentication or with
+//! `seal_conversations: false`, unless `consistent-hashing` keeps the request with its account. An
+//! ID without a seal goes to the target that hashing chooses, or else to the first one with the
+//! highest weight.
 //!
 //! # Algorithms
 //! | `algorithm` | The first target is |
@@ -127,6 +131,7 @@
 //! | Status | Reason |
 //! |---|---|
 //! | 400 | The account of the conversation doesn't have the requested model |
+//! | 400 | A request for embeddings names no model, and the route has several |
 //! | 403 | `acls` doesn't let the client use the requested model, or any |
 //! | 404 | The previous response was sealed for another consumer, or its account was removed |
 //! | 429 | All targets are paused, and the one whose pause ends first had responded with 429 |

@@ -26,7 +26,8 @@
 //! identifies no consumer. It runs after `ip-restriction` and `acl`, and before rate limits.
 //!
 //! # What the server gets
-//! These headers replace any that the client has sent.
+//! These headers replace any that the client has sent. The path is the one that was used for
+//! routing, in which dot segments are resolved.
 //!
 //! | Header | Value |
 //! |---|---|

@@ -39,7 +39,7 @@
 //! other headers that matter.
 //!
 //! To protect the body, set `validate_request_body`. Clients must then send and sign
-//! `Digest: SHA-256=...`.
+//! `Digest: SHA-256=...` in requests that have a body.
 //!
 //! # Scope
 //! Global, service or route.

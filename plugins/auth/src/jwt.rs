@@ -27,7 +27,8 @@
 //! ES384, ES512 and EdDSA with Ed25519.
 //!
 //! A token is rejected after the time in its claim `exp`, and before that in `nbf`. To also reject
-//! tokens without these claims, list them in `claims_to_verify`.
+//! tokens without these claims, list them in `claims_to_verify`. Unless `nbf` is listed there, it
+//! may be up to a minute ahead.
 //!
 //! # Scope
 //! Global, service or route.

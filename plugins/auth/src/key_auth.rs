@@ -18,8 +18,9 @@
 //!   - key: my-key
 //! ```
 //!
-//! Clients can send the key in a header or in the query string. With `key_in_body`, a form or JSON
-//! body must be readable and at most 1 MiB, even if the key is in a header.
+//! Clients can send the key in a header or in the query string. With `key_in_body`, they can also
+//! send it in a form or JSON body. Such bodies are then rejected if they are larger than 1 MiB,
+//! malformed or compressed, even if the key is in a header.
 //!
 //! Many SDKs send their API key as `Authorization: Bearer my-key`. To accept that, add
 //! `Authorization` to `key_names`.

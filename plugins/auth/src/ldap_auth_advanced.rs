@@ -38,10 +38,12 @@
 //!
 //! # Groups
 //! The upstream gets the names of a user's groups in `X-Authenticated-Groups`, and [`acl`](acl.md)
-//! can use them. Only groups directly below `group_base_dn` count.
+//! can use them. If the user has a consumer, the `allow` list of `acl` ignores them unless you set
+//! `always_use_authenticated_groups`. Only groups directly below `group_base_dn` count.
 //!
-//! Nested groups aren't followed, so list each group. If the server hides a user's groups from the
-//! plugin, the user has none. So prefer `allow` to `deny` in `acl`.
+//! Nested groups aren't followed: a parent group neither admits nor denies the members of its
+//! subgroups, so list each group. If the server hides a user's groups from the plugin, the user has
+//! none. So prefer `allow` to `deny` in `acl`.
 //!
 //! With `anonymous`, `groups_required` doesn't apply to clients that another plugin has
 //! authenticated, or that have a [session](session.md) which another plugin has started.

@@ -28,15 +28,19 @@
 //!
 //! A client is identified by the subject alternative names in its certificate, or by the common
 //! name if there are none. Its consumer is the one that has a credential for one of these names.
+//! Names outside of the CA's name constraints get 401.
 //!
 //! # Which clients are asked for a certificate
 //! Clients are asked when they connect, before the request is known. If all routes with the plugin
 //! have `snis`, only clients that connect to these names are asked. Otherwise, all clients are, and
-//! browsers may show a dialog.
+//! browsers may show a dialog. A certificate with an unknown critical extension fails the
+//! handshake, also for routes without the plugin.
 //!
 //! # Revoked certificates
 //! The plugin asks the certificate's OCSP server or, if this fails, reads its revocation list
-//! (CRL). Intermediate CA certificates are checked too, but not the one at which the chain ends.
+//! (CRL). Intermediate CA certificates are checked too if they name an OCSP server or a list. The
+//! certificate at which the chain ends isn't checked: the root or, with `allow_partial_chain`, any
+//! in `ca_certificates`.
 //!
 //! By default, a certificate whose status is unknown is accepted, and the log has a warning. With
 //! `revocation_check_mode: STRICT`, it is rejected. Use `SKIP` if your CA publishes no status.

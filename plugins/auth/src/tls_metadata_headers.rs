@@ -19,11 +19,11 @@
 //! ```
 //!
 //! The plugin needs another one that asks clients for a certificate: [`mtls-auth`](mtls-auth.md),
-//! which verifies it, or [`tls-handshake-modifier`](tls-handshake-modifier.md), which doesn't.
-//! Clients can't send the plugin's headers themselves.
+//! which verifies it, or [`tls-handshake-modifier`](tls-handshake-modifier.md), which doesn't. If a
+//! client sends the plugin's headers itself, they are removed.
 //!
-//! The certificate is in PEM format and URL-encoded. Its serial number and SHA-1 fingerprint are
-//! hexadecimal, and names look like `CN=anna,O=Example`.
+//! In the headers, the certificate is in PEM format and URL-encoded. Its serial number and SHA-1
+//! fingerprint are hexadecimal, and names look like `CN=anna,O=Example`.
 //!
 //! # Scope
 //! Global, service or route.

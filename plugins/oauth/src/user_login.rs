@@ -42,7 +42,7 @@
 //! # Connect an account
 //! Users sign in at `<resource>/oauth/connections`, and connect or disconnect each server there.
 //! Until a user has connected, the server only has the tool `connect`, whose result has a link to
-//! that page.
+//! that page. The link only works for that user.
 //!
 //! `GET /user-connections` of the Admin API lists the connections, and `DELETE` ends one. A
 //! connection also ends after 90 days without use, if the provider rejects its refresh token, and
@@ -50,8 +50,9 @@
 //! the tokens, but doesn't revoke them at the provider.
 //!
 //! # Tokens
-//! A user's tokens can have 16 KiB together, and are stored encrypted. Put `secrets` into a vault,
-//! so that a copy of the database can't decrypt them.
+//! A user's tokens can have 16 KiB together, and are stored encrypted. Neither clients, logs,
+//! exports, the history nor the Admin API get them. Put `secrets` into a vault, so that a copy of
+//! the database can't decrypt them.
 //!
 //! In a cluster, refreshing them needs a majority of the members. If the server responds with 401,
 //! Troop refreshes the token and repeats the request once.

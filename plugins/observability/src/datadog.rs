@@ -37,9 +37,10 @@
 //!       consumer_identifier: username
 //! ```
 //!
-//! `stat_type` is `counter`, `gauge`, `histogram`, `meter`, `set`, `timer` or `distribution`.
-//! Counters and gauges also need a `sample_rate`. Set it to 1, as Troop sends every request anyway.
-//! A metric without `consumer_identifier` has no tag for the consumer.
+//! If you give more than a metric's name, set `stat_type` to `counter`, `gauge`, `histogram`,
+//! `meter`, `set`, `timer` or `distribution`. Counters and gauges also need a `sample_rate`. Set it
+//! to 1: Troop sends every request anyway, so a lower rate inflates the counts. A metric without
+//! `consumer_identifier` has no tag for the consumer.
 //!
 //! # An agent on each node
 //! If `host` or `port` is null (`config.host=` in a form), Troop uses the environment variable

@@ -27,7 +27,8 @@
 //! The values that plugins add for the upstream and those from vaults are
 //! [replaced too](../reference/security.md#secrets).
 //!
-//! New files have mode 0640, so that only Troop's user and group can read them.
+//! New files have mode 0640, so that only Troop's user and group can read them. An existing file
+//! keeps its mode.
 //!
 //! # Custom fields
 //! `custom_fields_by_lua` adds, replaces or removes fields. Each value is Lua code, such as

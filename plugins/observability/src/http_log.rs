@@ -21,13 +21,16 @@
 //!
 //! If the server doesn't respond with a status below 300, Troop retries for up to
 //! `queue.max_retry_time`. Records can arrive out of order, and dropped ones are counted in
-//! `troop_log_records_dropped_total`.
+//! `troop_log_records_dropped_total`. If you change the URL, records that are already waiting still
+//! go to the old one.
 //!
-//! If the server rejects a batch with 400 or 413, Troop sends it again in halves. A server that
-//! keeps part of a rejected batch, such as Splunk HEC, then gets duplicates.
+//! If the server rejects a batch with 400 or 413, Troop sends it again in halves, and drops the
+//! records that are still rejected. It splits a batch at most 20 times if the server responds with
+//! 400 and has accepted nothing for a minute. A server that keeps part of a rejected batch, such as
+//! Splunk HEC, then gets duplicates.
 //!
-//! If you set `queue.max_bytes`, records larger than an eighth of it can be shortened, as in
-//! [udp-log](udp-log.md).
+//! If you set `queue.max_bytes`, a record can use an eighth of it, or 16 KiB if that is more.
+//! Larger ones are shortened, as in [udp-log](udp-log.md).
 //!
 //! Records are like those of [file-log](file-log.md).
 //!

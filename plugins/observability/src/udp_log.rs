@@ -17,7 +17,8 @@
 //! [http-log](http-log.md).
 //!
 //! Records are like those of [file-log](file-log.md). Those over 65,507 bytes get
-//! `"truncated": true`, and their longest values are cut.
+//! `"truncated": true`, and their longest values are cut. If that isn't enough, `querystring` and
+//! `headers` are emptied.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

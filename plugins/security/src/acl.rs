@@ -26,12 +26,13 @@
 //!   - group: staff
 //! ```
 //!
-//! The plugin requires an authentication plugin. With `allow`, one of the groups is enough. The
-//! upstream gets the consumer's groups in `X-Consumer-Groups`.
+//! The plugin requires an authentication plugin. With `allow`, the consumer needs at least one of
+//! the listed groups. The upstream gets the consumer's groups in `X-Consumer-Groups`.
 //!
-//! Some authentication plugins, such as `openid-connect`, provide groups from another system, which
-//! the upstream gets in `X-Authenticated-Groups`. `allow` only checks those if the client has no
-//! consumer, or with `always_use_authenticated_groups`. `deny` checks all of a client's groups.
+//! Some authentication plugins, such as `openid-connect`, provide groups from another system.
+//! `allow` only checks those if the client has no consumer, or with
+//! `always_use_authenticated_groups`. The upstream then gets them in `X-Authenticated-Groups`.
+//! `deny` checks all of a client's groups.
 //!
 //! # Scope
 //! Global, service or route.

@@ -24,8 +24,8 @@
 //! | Cloud tools | aws-cli, aws-sdk-*, Boto3 |
 //!
 //! curl, Node.js, python-requests, httpx and requests without `User-Agent` aren't blocked. A regex
-//! with look-around or backreferences can take 3,000 steps. After that, it counts as a match in
-//! `deny`, but not in `allow`.
+//! with look-around or backreferences can take 3,000 steps. If it needs more, it counts as a match
+//! in `deny`, but not in `allow`.
 //!
 //! # Scope
 //! Global, service or route.

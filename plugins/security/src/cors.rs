@@ -15,7 +15,7 @@
 //! ```
 //!
 //! The plugin answers preflight requests and adds CORS headers to responses. Without `origins`, all
-//! websites are allowed, but not with credentials. A regular expression, such as
+//! websites are allowed, but not with credentials. A regular expression in `origins`, such as
 //! `https://.*\.example\.com`, must match the whole origin.
 //!
 //! A preflight request that matches no route goes to the route of the method that it announces, so

@@ -9,8 +9,10 @@
 //!
 //! The last request is rejected with 403. The plugin checks WebSocket handshakes and methods other
 //! than `GET`, `HEAD` and `OPTIONS`. The website in `Sec-Fetch-Site`, `Origin` or `Referer` must be
-//! the request's own, or one of `allowed_origins`. Requests without these headers don't come from a
-//! browser and pass.
+//! the request's own, or one of `allowed_origins`. Requests without any of these headers don't come
+//! from a browser and pass.
+//!
+//! If the request uses HTTPS, the `http://` version of its host counts as another website.
 //!
 //! # Tokens
 //! For a second line of defense, set `key` to a secret. Requests that can change something then

@@ -30,7 +30,7 @@
 //!
 //! Compressed bodies and those in UTF-16 can't be checked and are handled like other threats. The
 //! same applies to bodies over `max_body_size`, or over 16 MiB if it is -1, and to more than 127
-//! levels.
+//! levels. JSON with half of a surrogate pair, such as `"\ud83d"`, is invalid.
 //!
 //! # Scope
 //! Global, service or route.

@@ -9,8 +9,9 @@
 //! A secret that starts with `whsec_` is base64, as in the specification. Any other secret is used
 //! as it is.
 //!
-//! Requests need `webhook-id`, `webhook-timestamp` and `webhook-signature`. The specification's
-//! asymmetric signatures (`v1a`) are ignored.
+//! Requests need `webhook-id`, `webhook-timestamp` and `webhook-signature`. While its secret is
+//! being replaced, a sender can send several signatures, of which one must be valid. The
+//! specification's asymmetric signatures (`v1a`) are ignored.
 //!
 //! ```yaml
 //! plugins:

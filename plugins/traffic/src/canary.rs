@@ -10,7 +10,8 @@
 //! [two services](#two-services). [Release a canary](../how-to/canary.md) shows a whole release.
 //!
 //! Without `percentage`, the share grows from 0 to 100% within `duration` seconds. This begins at
-//! `start`, a Unix time, or else when you configure it.
+//! `start`, a Unix time, or else when you configure it. Most later changes don't restart it. To
+//! start again, set `start`.
 //!
 //! With `database = off`, each node creates the plugin when it first loads the file, so a new node
 //! would start the release again. Set `start` to a Unix time there, such as that of `date +%s`.
@@ -37,13 +38,17 @@
 //!             config: {start: 1800000000, duration: 3600, steps: 10}
 //! ```
 //!
-//! If one route needs a credential and the other has no authentication, the Admin API only accepts
-//! the plugin with `?force=1`.
+//! If no other route has the same conditions, the plugin has no effect. If one route needs a
+//! credential and the other has no authentication, the Admin API only accepts the plugin with
+//! `?force=1`.
 //!
 //! - **To abort the release**, set `enabled: false` on the plugin. The stable route then gets all
 //!   requests. To clean up, delete the new route together with its plugin.
 //! - **To finish it**, delete the stable route first, and then the plugin. Don't leave it disabled:
 //!   the next route with the same conditions would get all requests.
+//!
+//! Without the plugin, the older route would get all requests. So you can only delete the plugin
+//! alone if its route is the newer one, or with `?force=1`.
 //!
 //! # Who gets the new version
 //! The same client always gets the same version, until the share has grown enough to include it.
@@ -64,15 +69,18 @@
 //!
 //! # Rollback
 //! With `rollback_error_percentage`, all clients get the old version again if too many requests of
-//! the new one fail. Failures are timeouts, aborted responses, and statuses from 500 other than 501
-//! and 505. Requests of clients that chose the version themselves don't count.
+//! the new one fail. Failures are timeouts, aborted responses, and statuses of 500 or higher other
+//! than 501 and 505. Requests that an open circuit rejects count as failed too. Those that chose
+//! the version with `canary_by_header_name` don't count. Nor do those whose client disconnects,
+//! unless the new version responds to nobody for a whole `rollback_window`.
 //!
-//! The first node that reaches the limit rolls the release back on all nodes, and this lasts
-//! through restarts. With `database = off`, each node decides by itself. A backup has no rollback,
-//! so a restored cluster tries the new version again.
+//! Each node counts its own requests. The first that reaches the limit rolls the release back on
+//! all nodes, and this lasts through restarts. With `database = off`, each node decides by itself.
+//! A backup has no rollback, so a restored cluster tries the new version again.
 //!
-//! To continue the release, change the plugin's configuration, disable and enable the plugin, or
-//! send `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
+//! After a rollback, clients can't choose the new version either. To continue the release, change
+//! the plugin's configuration, disable and enable the plugin, or send
+//! `DELETE /canaries/PLUGIN_ID/rollback` to the Admin API.
 //!
 //! `GET /canaries` lists the releases that can be rolled back. A rollback opens an
 //! [alert](../reference/alerts.md).

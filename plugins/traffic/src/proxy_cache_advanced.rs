@@ -32,7 +32,8 @@
 //!
 //! # Purging
 //! To clear the cache, send `DELETE /proxy-cache-advanced` to the Admin API. To remove one
-//! response, use `DELETE /proxy-cache-advanced/KEY` with the value of `X-Cache-Key`.
+//! response, use `DELETE /proxy-cache-advanced/KEY` with the value of `X-Cache-Key`. Both work
+//! [as in `proxy-cache`](proxy-cache.md#memory).
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

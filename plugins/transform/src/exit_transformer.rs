@@ -31,17 +31,18 @@
 //! | `body` | A table if the body is JSON, otherwise text, or `nil` if it is empty |
 //! | `headers` | A table of the response's headers. Troop adds some later, such as `Server`. |
 //!
-//! Troop's errors are a table with `message` and `request_id`, even if the client asks for text,
-//! HTML or XML.
+//! Errors whose format depends on the header `Accept` are a table with `message` and `request_id`,
+//! even if the client gets text, HTML or XML.
 //!
 //! A table is sent as JSON. If the functions replace JSON with text, its type is `text/html` if it
 //! begins with `<`, otherwise `text/plain`. To use another, set the header `Content-Type`.
 //!
 //! # Which responses
 //! The plugin changes the responses that Troop or another plugin has created, but never those from
-//! a service, a cloud function or the cache. Errors while contacting the service need
-//! `handle_unexpected`. The 404 for a request without a route needs a global plugin with
-//! `handle_unknown`, and other errors before routing need both options.
+//! a service, a cloud function or the cache. To also change the errors that occur while contacting
+//! the service, set `handle_unexpected`. The 404 for a request without a route needs a global
+//! plugin with `handle_unknown`, and other errors before routing need both options. Responses to
+//! requests that aren't valid HTTP are never changed.
 //!
 //! The functions can use what [pre-function](pre-function.md#what-code-can-use) offers in the
 //! phase `header_filter`. If one fails, the error is logged and the response stays as it is.

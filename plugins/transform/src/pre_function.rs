@@ -71,8 +71,9 @@
 //! - Node: `hostname`, `kong_proxy_mode`, `pid`, `server_addr`, `server_name`, `server_port`,
 //!   `server_protocol`, `workspace_id`, `workspace_name`
 //!
-//! `ngx.re` has PCRE's syntax, except for rare parts such as possessive quantifiers. `$` doesn't
-//! match before a final line break. Look-around and backreferences work on texts of up to 8 KiB.
+//! `ngx.re` has PCRE's syntax, except for rare parts such as `(*UTF8)`. Possessive quantifiers such
+//! as `a++` are ordinary ones, and `$` doesn't match before a final line break. Look-around and
+//! backreferences work on texts of up to 8 KiB.
 //!
 //! Calling another function of Kong or OpenResty, such as `ngx.req.set_uri`, fails with an error
 //! that says so. `troop check` and `troop config lint` find these calls. To use `ngx.shared`,
@@ -87,14 +88,17 @@
 //! `require` only loads the modules that `untrusted_lua_sandbox_requires` lists, such as `cjson`:
 //! [those that Troop has](../reference/lua-plugins.md#what-plugins-can-use), and others from
 //! `lua_package_path`. With `untrusted_lua = on`, code can load all modules, read files and start
-//! programs.
+//! programs. Plugins in the sandbox share a module from a file, and can change all tables that it
+//! exposes.
 //!
 //! # Limits and errors
 //! Code can run for 500 ms per phase, without the time that it waits, and use 64 MiB per worker.
-//! Other requests on the same worker wait meanwhile. Errors are logged with their line.
+//! Other requests on the same worker wait meanwhile. Errors are logged with their line. If
+//! `body_filter` fails, the response is aborted, or replaced with 502 if it has no body.
 //!
-//! Only keep small values. If code keeps more than 32 MiB in a worker, Troop discards the request's
-//! `kong.ctx` and `ngx.ctx`, and may reset all Lua variables of the worker.
+//! Only keep small values. If code keeps more than 32 MiB in a worker, Troop discards `kong.ctx`
+//! and `ngx.ctx` of the request that has reached this limit, which can then fail with 500. If that
+//! doesn't free enough, all Lua variables of the worker are reset.
 //!
 //! Limit untrusted bodies with `request-size-limiting`, and read them in `post-function`, which
 //! runs after the size limit and authentication. Parsing JSON with more than 100,000 objects and

@@ -10,9 +10,10 @@
 //!
 //! The upstream receives `{"query":"x","source":"troop"}`.
 //!
-//! Operations, templates and bodies work as in [request-transformer](request-transformer.md).
-//! `allow.body` runs last, and rejects bodies that are neither JSON nor a form with 415. In
-//! `replace.uri`, a template's value can't begin a query string or contain `..`.
+//! Operations, templates and bodies work as in [request-transformer](request-transformer.md),
+//! except that `append` also adds to multipart forms. `allow.body` runs last, and rejects bodies
+//! that are neither JSON nor a form with 415. It lets JSON pass that is only a string or a number.
+//! In `replace.uri`, a template's value can't begin a query string or contain `..`.
 //!
 //! # Nested JSON
 //! With `dots_in_keys: false`, names of body fields are paths in JSON:
@@ -36,7 +37,8 @@
 //! its path and the new name without a path. The plugin doesn't create objects that are missing
 //! along a path. In an array, the names in `allow.body` apply to each object.
 //!
-//! New values are strings, unless you set the operation's `json_types`.
+//! New values are strings, unless you set the operation's `json_types`. A value that should be a
+//! number but isn't is ignored.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -26,7 +26,8 @@
 //!
 //! JSON that is malformed, too large, or compressed with something other than gzip can't be
 //! modified. If the plugin would only add or rename fields, it sends such a body unchanged.
-//! Otherwise, the body might contain what you want to hide, so the client gets 502.
+//! Otherwise, the body might contain what you want to hide, so the client gets 502. If its headers
+//! were already sent, the response is aborted instead.
 //!
 //! Responses from Troop itself and from other plugins are modified, too.
 //!

@@ -89,12 +89,13 @@
 //! `metadata` don't change what a response means. If the provider doesn't accept them, they are
 //! omitted, and the response's header `X-Troop-Omitted-Fields` names them.
 //!
-//! Troop also adapts values that the provider would reject, such as the IDs of tool calls, long
-//! names of tools, another model's reasoning, or a `temperature` above 1 for Anthropic. A tool's
-//! arguments that aren't JSON are sent as `{"invalid_json": "..."}`.
+//! Troop also adapts values that the provider would reject, such as the IDs of tool calls, tool
+//! names of more than 64 bytes, another model's reasoning, or a `temperature` above 1 for
+//! Anthropic. A tool's arguments that aren't JSON are sent as `{"invalid_json": "..."}`.
 //!
 //! Anthropic's field `thread` only works if the request can go to just one target, which has
-//! Anthropic's format, and if `allowed_client_headers` has `anthropic-beta`.
+//! Anthropic's format, and if `allowed_client_headers` has `anthropic-beta`. Otherwise, the request
+//! gets 400.
 //!
 //! # Reasoning effort
 //! Models accept different values of `reasoning_effort`, which is also what Anthropic's `thinking`
@@ -103,7 +104,7 @@
 //! omitted. Troop recognizes models by their names.
 //!
 //! **Since `gpt-5.4`, OpenAI only accepts an effort together with tools in the Responses API.** In
-//! a chat with tools, these models use their default effort, don't reason, or reject the request.
+//! a chat with tools, such a model uses its default effort, doesn't reason, or rejects the request.
 //! To avoid that, use `llm/v1/responses` and a client for that API.
 //!
 //! # Models
@@ -118,11 +119,14 @@
 //!
 //! To take the model from the request's path, query or headers, use `$(uri_captures.NAME)`,
 //! `$(query_params.NAME)` or `$(headers.NAME)` in `model.name` or `azure_deployment_id`. Clients
-//! can then use any model of your account, at the configured prices.
+//! can then use any model of your account, at the configured prices. A request needs exactly one
+//! value of up to 256 bytes for each placeholder.
 //!
-//! Configured options such as `temperature` replace those of clients. If nobody sets `max_tokens`,
-//! Anthropic gets 4,096. Newer models of Anthropic reject `temperature`, `top_p` and `top_k`, so
-//! remove these with `request-transformer` if clients send them.
+//! Configured options such as `temperature` replace those of clients, except while a model of
+//! Anthropic thinks. `max_tokens` is a limit: clients can ask for fewer tokens, and can't multiply
+//! it with `n`. If nobody sets it, Anthropic gets 4,096. Newer models of Anthropic reject
+//! `temperature`, `top_p` and `top_k`, so remove these with `request-transformer` if clients send
+//! them.
 //!
 //! With `route_type: preserve`, none of this applies: clients can use any model and any number of
 //! tokens with your API key, and `response_streaming` has no effect.
@@ -140,13 +144,13 @@
 //! for the consumer, or else the credential, that has got them. Any other client gets 404. With
 //! `seal_conversations: false`, or without authentication, clients get the provider's own IDs.
 //!
-//! The plugin's random ID is the key for these seals. A plugin from a file without IDs derives its
-//! key from the provider's credentials, so replacing these ends open conversations. Give it a
-//! random `id` to avoid that, or if the provider needs no credentials.
+//! A sealed ID only works with the same plugin, whose random ID is the key. A plugin from a file
+//! without IDs derives its key from the provider's credentials, so replacing these ends open
+//! conversations. Give it a random `id` to avoid that, or if the provider needs no credentials.
 //!
 //! To retrieve, cancel or delete a response, use a route with `preserve` for its account. That
-//! route accepts sealed IDs in the path, but seals nothing itself. A `conversation` and Anthropic's
-//! `container` aren't sealed either.
+//! route accepts the consumer's sealed IDs in the path, but seals nothing itself. A `conversation`
+//! and Anthropic's `container` aren't sealed either.
 //!
 //! # Privacy
 //! Of the client's headers, providers only get `Accept`, `Content-Type`, `Idempotency-Key`,
@@ -156,10 +160,11 @@
 //! credentials and consumers.
 //!
 //! Clients don't get the headers that name your account, nor the text of a provider's 401 or 403,
-//! which can quote your key.
+//! which can quote your key. Except with `preserve`, the error log has that text without the key.
 //!
 //! With `allow_override`, clients can use their own API key. With it, they can also send
-//! `OpenAI-Organization`, `OpenAI-Project`, `anthropic-workspace-id` and `anthropic-beta`.
+//! `OpenAI-Organization`, `OpenAI-Project`, `anthropic-workspace-id` and `anthropic-beta`. A header
+//! that an authentication plugin reads never counts as such a key.
 //!
 //! # Statistics
 //! The console and [`GET /model-usage`](../reference/admin-api.md#usage-of-language-models) show
@@ -169,8 +174,8 @@
 //! With `ai_metrics`, [prometheus](prometheus.md) counts them.
 //!
 //! Tokens that the provider doesn't report, as when a stream ends early, are estimated as one for
-//! four bytes, and `is_estimated` is true. Responses with `preserve` are only counted with
-//! `log_statistics` or a budget.
+//! four bytes, and `is_estimated` is true. Only with `log_statistics` or a budget does Troop ask
+//! streams in OpenAI's format for their usage, and count responses with `preserve`.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.
@@ -180,6 +185,7 @@
 //! |---|---|
 //! | 400 | The request is invalid, or can't be converted to the provider's format |
 //! | 400 | The request asks for a model other than `model.name`, or for a stream that you deny |
+//! | 400 | The request lacks a value for a template |
 //! | 401 | An `OPTIONS` request without credentials |
 //! | 404 | No model of the route serves the endpoint |
 //! | 413 | The body is larger than `max_request_body_size` |

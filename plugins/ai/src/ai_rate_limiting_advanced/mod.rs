@@ -35,27 +35,33 @@
 //!
 //! # Counting
 //! A request reserves its estimate before it is sent: a token for four bytes, at most 1,500 for an
-//! image or a file, and `max_tokens`. If that much isn't left, it is rejected and doesn't count.
-//! Set `max_tokens` for the model: if neither you nor the client sets it, the estimate may only
-//! cover the prompt.
+//! image or a file, and `max_tokens`. If that much isn't left, it is rejected and doesn't count. So
+//! parallel requests exceed a budget by at most the error of their estimates. Set `max_tokens` for
+//! the model: if neither you nor the client sets it, the estimate may only cover the prompt.
 //!
-//! The usage in the response then replaces the reservation. A provider's error or a cached response
+//! The usage in the response then replaces the reservation. If Troop can't read the usage, as in an
+//! event above 4 MiB, at least the reservation counts. A stream that the provider aborts counts as
+//! the estimates of its prompt and text. An error status, a failed connection or a cached response
 //! counts nothing.
 //!
 //! If a client cancels a stream and the usage doesn't arrive within 3 seconds, the reservation
-//! counts. It doesn't include context that the provider has stored, so such a request can count for
-//! less than it costs.
+//! counts. A reservation includes neither context that the provider has stored nor the real size of
+//! files, so such a request can count for less than it costs.
 //!
 //! Under a budget of cost, a model without prices isn't called. If a model is free, set its prices
-//! to 0. Calls of the AI transformers count too. See
+//! to 0.
+//!
+//! Requests count in the window in which they start, and costs are rounded up to millionths. Calls
+//! of the AI transformers count too. See
 //! [what happens if nodes fail](../reference/cluster.md#rate-limits-across-nodes).
 //!
 //! # Requests that cannot be counted
 //! With batches, `background: true` and WebSockets, the model runs after the provider has
-//! responded, so Troop doesn't see the usage. Such requests are rejected, unless `allow_uncounted`
-//! has them.
+//! responded, so Troop doesn't see the usage. Such requests are rejected, unless you list their
+//! kind in `allow_uncounted`. Batches and WebSockets also need `route_type: preserve`.
 //!
-//! Clients that may send them can spend far more than their budget. To allow this only for clients
+//! An allowed batch or background request usually counts as its reservation, and a WebSocket counts
+//! nothing. So these clients can spend far more than their budget. To allow this only for clients
 //! that you trust, set the option in a plugin for their consumer or consumer group.
 //!
 //! With `preserve`, other work that goes on after the response, such as fine-tuning, is always
@@ -103,7 +109,8 @@
 //! | 500 | A budget of cost applies, and the model lacks `input_cost` or `output_cost` |
 //!
 //! If the wait is longer than a minute, `X-Should-Retry: false` makes the SDKs of OpenAI and
-//! Anthropic fail immediately. For the Vercel AI SDK, set `error_code: 402`.
+//! Anthropic fail immediately. The Vercel AI SDK ignores that header, and retries unless you set
+//! `error_code: 402`.
 
 mod admin;
 mod config;

@@ -63,8 +63,9 @@
 //!
 //! Processors get the responses of services, functions and MCP listeners. They don't get the
 //! gateway's errors, or what other plugins respond with. A cache stores a response as the
-//! processors have left it, and serves that to all clients. Of a WebSocket, processors only get the
-//! handshake. Trailers pass them unseen.
+//! processors have left it, and serves that to all clients. It doesn't store one for which a
+//! processor was skipped. Of a WebSocket, processors only get the handshake. Trailers pass them
+//! unseen.
 //!
 //! # What a processor can do
 //! - **Set and remove headers.** A new header replaces the old one, unless `append` is true. As in
@@ -78,7 +79,8 @@
 //!
 //! Troop skips changes to `:method`, `:scheme`, the host, hop-by-hop headers, `Content-Length`,
 //! `X-Real-IP` and the `X-Forwarded-*` headers that it sets. It also skips those to headers that
-//! name the consumer, such as `X-Consumer-ID`. Nothing reads `dynamic_metadata`.
+//! name the consumer, such as `X-Consumer-ID`. Answers to a streamed body can't change headers.
+//! Nothing reads `dynamic_metadata`.
 //!
 //! The modes `buffered_partial`, `full_duplex_streamed` and `grpc` aren't supported, and requests
 //! can't be `streamed`. An answer fails if it uses trailers, `streamed_response`,

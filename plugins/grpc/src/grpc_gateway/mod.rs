@@ -36,7 +36,7 @@
 //!
 //! - **Paths.** The request's whole path must match an annotation, even with `strip_path`.
 //! - **Queries.** `a.b=1` sets a nested field, and `a=1&a=2` sets a repeated one. Unknown fields
-//!   are ignored.
+//!   are ignored, and so is the whole query if the annotation has `body: "*"`.
 //! - **Responses.** Fields are named as in the `.proto` file, and are included even if they have
 //!   their default value. 64-bit integers are sent as numbers, not as strings.
 //! - **Errors.** A failed call returns a body such as `{"code": 5, "message": "..."}`, with the

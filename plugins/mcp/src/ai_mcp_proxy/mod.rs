@@ -34,8 +34,10 @@
 //! | `conversion-listener` | Is such a source, and serves its tools at its own path |
 //!
 //! # Sessions and streams
-//! A session stays on its replica, through any node, and only the caller that has started it can
-//! use it. If the replica is gone, the client gets 404.
+//! Every node sends a session's requests to the same replica of the server. Only the consumer, or
+//! else the credential, that has started a session can use it. If the replica is gone, the client
+//! gets 404, unless the service's host is a DNS name and another of its addresses knows the
+//! session.
 //!
 //! Session IDs are encrypted with `server.session.client.secrets`, or else with the plugin's random
 //! ID. A file without IDs has no such secret, so set the option if several nodes load the file.
@@ -49,7 +51,8 @@
 //! new stream, and only gets the events that it has missed if the server can resume streams.
 //!
 //! # Permissions
-//! Lists only contain what the caller may use. If ACLs name the scopes of a token, a caller who
+//! Lists only contain what the caller may use. The ACLs for `prompts` and `resources` also cover
+//! completions, subscriptions and notifications. If ACLs name the scopes of a token, a caller who
 //! lacks one gets the error `insufficient_scope`. A `subscriptions/listen` can name 1,000
 //! resources, or 100 on a listener.
 //!
@@ -58,7 +61,11 @@
 //!
 //! A `deny` list also denies callers that it can't be compared with: those with neither a consumer
 //! nor a group, or whose token lacks the claim. A group in `deny` always counts, but one in `allow`
-//! needs `include_consumer_groups`.
+//! needs `include_consumer_groups`. A caller's groups include all names in their token's
+//! `consumer_groups_claim`, stored or not.
+//!
+//! If an ACL mistakenly uses a tool's or prompt's name from the other side of a listener, or from
+//! before a renaming, and nothing else has that name, it applies to that tool or prompt too.
 //!
 //! `troop config lint` and the alert `mcp_unmatched_rule` name rules for an unknown tool, prompt,
 //! resource, consumer or group.
@@ -69,16 +76,20 @@
 //!
 //! A rule matches if the arguments match the JSON Schema (2020-12) in `arguments`, and if `callers`
 //! names the caller as an ACL would. It can omit either. The first matching rule decides with its
-//! `action`: `allow`, `deny` or [`approve`](#approvals). If none matches, the call is denied. A
-//! tool can have 100 rules.
+//! `action`: `allow`, `deny` or [`approve`](#approvals). If none matches, the call is denied. The
+//! model then gets a result with `isError`, and no limit counts the call. A tool can have 100
+//! rules.
 //!
 //! Say what is allowed where you can. A rule that denies or holds numbers above 100 doesn't match
 //! the text `"500"`, which many servers convert. A condition on a property also holds if that is
 //! missing or has another type, so make it `required` and give it a `type`.
 //!
-//! A call is rejected if an `Mcp-Param-*` header contradicts its argument. Behind a listener, the
-//! rules of both plugins must allow a call. Rules don't apply to the REST clients of a
-//! `conversion-only` route, so protect that route too.
+//! A call is also rejected if its arguments take too long to check, would match other rules on a
+//! server that ignores the case of names, or contradict an `Mcp-Param-*` header. A rule that denies
+//! some `callers` also denies those who aren't identified.
+//!
+//! Behind a listener, the rules of both the listener and the source must allow a call. Rules don't
+//! apply to the REST clients of a `conversion-only` route, so protect that route too.
 //!
 //! # Approvals
 //! A rule such as `{action: approve, approvers: [finance]}` holds a call back. The model gets a
@@ -87,37 +98,47 @@
 //! [how-to](../how-to/mcp-approvals.md).
 //!
 //! Approvers sign in at `<resource>/oauth/approvals`, if the route has `ai-mcp-oauth2` with
-//! `authorization_proxy`. Callers can only approve their own calls there if `approvers` has `self`.
-//! Scripts of the same origin can operate that page, so don't share its host with untrusted
-//! websites.
+//! `authorization_proxy`. They see the caller and all arguments. Nobody can approve there what they
+//! or their consumer have called, except callers themselves if `approvers` has `self`. Scripts of
+//! the same origin can operate that page, so don't share its host with untrusted websites.
 //!
 //! The console and `/mcp-approvals` of the Admin API have the requests too. There, roles decide who
-//! may `PATCH` the `status` to `approved` or `denied`, and `approvers` doesn't apply. Add the
-//! `nonce` that you have seen, so that you never decide about a later request for the same call.
-//! `DELETE` withdraws a request.
+//! may `PATCH` the `status` to `approved` or `denied`, and `approvers` doesn't apply. A team only
+//! gets the requests of its own rules, and a `viewer` sees no arguments. Add the `nonce` that you
+//! have seen, so that you never decide about a later request for the same call. The first decision
+//! counts, and a later one gets 409. `DELETE` withdraws a request.
 //!
-//! The node's log has each decision with the target `audit`. Approvers don't see input that the
-//! server requests from the client during the call.
+//! The node's log has each decision with the target `audit`, and `logging.log_audits` adds the
+//! approver to the call's record.
+//!
+//! An approval is used up even if the call fails, and Troop doesn't retry the call. If the server
+//! asks the client for input, its `requestState` continues the call once, within another
+//! `approvals.ttl`. Approvers don't see that input.
 //!
 //! The caller needs a credential, and the arguments can have 64 KiB as indented JSON. A plugin can
-//! hold 20 requests of each caller, and 10,000 in all. With `database = off`, on read-only
-//! followers, and without a majority of a cluster's members, the call doesn't run.
+//! hold 20 requests of each caller, and 10,000 in all. Decided ones count until they are used or
+//! expire. With `database = off`, on read-only followers, and without a majority of a cluster's
+//! members, the call doesn't run.
 //!
-//! The arguments are stored encrypted, but a copy of the database has the default key too. To
-//! prevent that, put `approvals.secrets` into a vault, or [encrypt secrets](../how-to/encrypt.md).
+//! The arguments are stored encrypted, and neither exports nor the history get them. But a copy of
+//! the database has the default key too. To prevent that, put `approvals.secrets` into a vault, or
+//! [encrypt secrets](../how-to/encrypt.md).
 //!
 //! # Resources
 //! An entry of `resources` has a URI, or a template in which `{name}` stands for a segment and
 //! `{+path}` for several. A caller must pass the ACLs of all entries that match, so an entry can't
 //! make an exception from another.
 //!
-//! An entry also covers other spellings of its URI, such as another case or percent-encoding. But
+//! An entry covers any query and fragment. Another spelling of its URI, such as another case or
+//! percent-encoding, must pass both the entry's ACL and the default. A URI with `.` or `..`
+//! segments, control characters or more than 8 KiB must pass all ACLs for resources.
+//!
 //! Troop can't know a server's other names for a resource, such as symbolic links. To be safe from
 //! those, deny by default and allow single resources.
 //!
-//! These ACLs also cover subscriptions, and the resources that a prompt embeds. They don't apply to
-//! what a tool returns, to what a prompt quotes as plain text, or to the values that a server
-//! suggests for an allowed template.
+//! ACLs also cover the resources that a prompt embeds, so each message of a prompt can then have at
+//! most 8 MiB. They don't apply to what a tool returns, to what a prompt quotes as plain text, or
+//! to the values that a server suggests for an allowed template.
 //!
 //! # Names
 //! A listener offers a server's tools and prompts as `<service>_<name>`. Resources keep their URIs.
@@ -130,11 +151,12 @@
 //! # Limits
 //! For monthly quotas with a cost for each tool, use a [plan](rate-limiting.md#plans).
 //!
-//! Limits have fixed windows. Nodes count together in a
-//! [cluster](../reference/cluster-limits.md#outages) or on PostgreSQL, but not with
-//! `database = off`. A group's limit replaces the general one with the same tool and window; of
-//! several groups, the highest applies. Without a consumer, callers are counted by credential, then
-//! by IP address.
+//! Limits have fixed windows. The nodes of a cluster
+//! [count together](../reference/cluster-limits.md), and so do nodes that share PostgreSQL. With
+//! `database = off`, each node counts by itself. A group's limit replaces the general one with the
+//! same tool and window; of several groups, the highest applies. Without a consumer, callers are
+//! counted by credential, then by IP address. Rejected calls don't count, and a call that is
+//! continued with a `requestState` counts again.
 //!
 //! # Pinning
 //! A tool's digest is the SHA-256 of its definition as canonical JSON (RFC 8785).
@@ -147,24 +169,28 @@
 //! for that long.
 //!
 //! # Listeners
-//! A listener sends inner requests to the routes of its sources, whose plugins run as usual.
-//! Authentication and rate limiting that the client has already passed don't run again, but other
-//! global plugins run for both requests.
+//! A listener sends inner requests to the routes of its sources, whose plugins run as usual. These
+//! requests keep the consumer, unless that route has its own authentication. Authentication and
+//! rate limiting that the client has already passed don't run again, but other global plugins run
+//! for both requests.
 //!
 //! The ACLs, pins and limits of the listener and those of the source both apply. If a source leaves
 //! `acl_attribute_type`, `access_token_claim_field`, `consumer_identifier` and
-//! `include_consumer_groups` all at their defaults, it uses the listener's. The same goes for
-//! `server.timeout`.
+//! `include_consumer_groups` all at their defaults, its ACLs are read with the listener's values of
+//! these options. A source with the default `server.timeout` uses the listener's too.
 //!
 //! Once one source has responded to a handshake or list, the others get a fifth of
 //! `server.timeout`. If a server fails, only the calls to that server fail, and the listener keeps
-//! offering its cached lists for five minutes.
+//! offering its cached lists for five minutes. A call can be silent for its service's
+//! `read_timeout`.
 //!
-//! Only the node that has passed on a `resource_link` knows it. If callers reach several nodes and
-//! need links, set `server.read_unlisted_resources: true`. They can then ask for any URI that the
-//! ACLs allow.
+//! A caller can read an unlisted resource of up to 8 MiB if a server has given it a
+//! `resource_link`. Each node only knows the last 100,000 links that it has passed on itself, until
+//! it restarts. If callers reach several nodes and need links, set
+//! `server.read_unlisted_resources: true`. They can then ask for any URI that the ACLs allow.
 //!
-//! Clients get the first 16 KiB of each server's `instructions`, except with `pinning: enforce`.
+//! Clients get the first 16 KiB of each server's `instructions`, except with `pinning: enforce`, or
+//! if the default ACL for tools denies the caller.
 //!
 //! # Credentials
 //! A credential that a `listener`'s route has accepted doesn't reach its sources' services, unless
@@ -174,8 +200,9 @@
 //!
 //! Anything else that a client sends in `Authorization` or `Cookie` only reaches the sources that
 //! ask for it. A source does that with `server.forward_client_credentials`, or with an
-//! authentication plugin on its own route that reads this header. Headers that no such plugin reads
-//! reach all sources, unless you turn off `server.forward_client_headers`.
+//! authentication plugin on its own route that reads this header. A header in which such a plugin
+//! expects its credential, such as `apikey`, reaches no other source. All other headers reach all
+//! sources, unless you turn off `server.forward_client_headers`.
 //!
 //! A plugin on the listener's route can also pass on or add an `Authorization` header, as
 //! `ai-mcp-oauth2` does with `passthrough_credentials` or `token_exchange`. The first of these
@@ -190,17 +217,21 @@
 //! To give each server its own token, see [ai-mcp-oauth2](ai-mcp-oauth2.md).
 //!
 //! # Sessions behind a listener
-//! A legacy client has one session with each server. Its session ID has room for about 45 servers.
+//! A legacy client has one session with each server. Its session ID holds them in up to 4 kB, which
+//! is enough for about 45 servers.
 //!
 //! If a server loses a client's session, as in a restart, the next call to it doesn't run, and
-//! tells the model that the state there is gone. Later calls use a new session.
+//! tells the model that the state there is gone. Another request, such as one for a prompt, fails
+//! with the code 410. Later calls use a new session.
 //!
 //! Without a database and on read-only followers, only the node on which the client has started can
-//! open a new session. So let your load balancer keep each client address on one node.
+//! open that new session, and it keeps up to 10,000 of them in memory. So let your load balancer
+//! keep each client address on one node. If the listener has only one server, these nodes respond
+//! with 404 instead, and the client starts again.
 //!
 //! Modern clients have no session. So if a server needs one, `server/discover` tells clients to use
-//! the legacy era. If you add such a server later, modern clients must connect again. To avoid
-//! that, leave 2026-07-28 out of `server.allowed_versions`.
+//! the legacy era. If you add such a server later, modern clients get 400 for calls to it, and must
+//! connect again. To avoid that, leave 2026-07-28 out of `server.allowed_versions`.
 //!
 //! A listener only passes on elicitation, sampling, tasks and cancellations if the client and the
 //! server are of the same era.
@@ -208,13 +239,19 @@
 //! # REST tools
 //! Arguments are named `path_id`, `query_q`, `header_x`, `cookie_x` and `body`, and must match
 //! their schemas. They can't replace configured values, credentials or the client's own headers.
+//! Models' APIs only accept names of up to 64 letters, digits, `_` and `-`, so `include[]` is
+//! listed as `query_include`.
 //!
 //! Those in the path can't lead to the path of another tool or route, or to one of the tool's
-//! `excluded_paths`. They can only contain slashes, as in `src/main.rs`, if their parameter has
-//! `x-multi-segment: true`. In `excluded_paths`, write such a placeholder as `{+name}`.
+//! `excluded_paths`, and can't have `.` or `..` as a segment. They can only contain slashes, as in
+//! `src/main.rs`, if their parameter has `x-multi-segment: true`. In `excluded_paths`, write such a
+//! placeholder as `{+name}`.
+//!
+//! The style `deepObject`, on a query parameter or in the `encoding` of a form's field, writes
+//! lists and objects as `items[0][price]=p1`.
 //!
 //! If the service responds with a status of 400 or higher, the tool's result has `isError` and the
-//! response's body. Redirects aren't followed.
+//! response's body. Redirects aren't followed, and those other than 303 are errors too.
 //!
 //! `troop config openapi2mcp` writes
 //! [tools from an OpenAPI description](../how-to/openapi-tools.md).
@@ -226,21 +263,25 @@
 //! Global, service or route.
 //!
 //! # Responses
-//! All errors of the gateway on the route are JSON-RPC errors.
+//! All errors of the gateway on the route are JSON-RPC errors. Their `code` is the HTTP status,
+//! unless MCP has a code for that error.
 //!
 //! | Status | Reason |
 //! |---|---|
 //! | 200 | A rule denies the call, a limit is reached, a pin doesn't match, or a source fails |
 //! | 400 | The body is invalid or ambiguous JSON, has over 128 levels, or is a batch |
-//! | 400 | `MCP-Protocol-Version`, `Mcp-Method` or `Mcp-Name` is missing or contradicts the body |
+//! | 400 | `MCP-Protocol-Version`, `Mcp-Method` or `Mcp-Name` contradicts the body |
+//! | 400 | A modern request lacks one of these headers |
 //! | 403 | An ACL denies the caller |
 //! | 403 | `Origin` is neither loopback, nor one of the route's `hosts`, nor allowed by `cors` |
 //! | 404 | The session is another caller's, has ended, or its target is gone |
 //! | 413 | The body exceeds `max_request_body_size` |
+//! | 413 | A part of the message that a listener copies to all its servers exceeds 64 KiB |
 //! | 415 | The body is compressed, or isn't `application/json` in UTF-8 |
 //! | 502 | A list can't be read, or exceeds 8 MiB, 100 pages or 10,000 entries |
 //!
-//! If a limit is reached, the response has `Retry-After`, and logs and metrics have the status 429.
+//! With status 200, the body is an error or a result with `isError`. If a limit is reached, the
+//! response has `Retry-After`, and logs and metrics have the status 429.
 
 mod approvals;
 mod arguments;

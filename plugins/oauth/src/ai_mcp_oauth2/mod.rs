@@ -29,7 +29,8 @@
 //! If clients can't register at your provider, as with Entra ID and Okta, set
 //! `authorization_proxy`. They then [register and log in at the gateway](../how-to/mcp-login.md).
 //!
-//! The token in `Authorization: Bearer` must pass these checks:
+//! Except for the metadata and the pages of `authorization_proxy`, every request needs a token in
+//! `Authorization: Bearer`. The token must pass these checks:
 //!
 //! - Its signature is verified with the provider's [keys](openid-connect.md#keys), or
 //!   `introspection_endpoint` confirms that it is active.
@@ -38,6 +39,8 @@
 //! - `aud` contains `resource`.
 //! - The current time is between `nbf` and `exp`.
 //! - If it is bound to a client certificate (`cnf.x5t#S256`), the client has connected with that.
+//!
+//! A signed token must have `exp` and `iss`, but an introspection response may omit them.
 //!
 //! Only introspection notices that a token was revoked. Its requests are then rejected within 30
 //! seconds, and its open MCP streams get no more events.

@@ -46,8 +46,8 @@
 //! limits of the route don't apply to the two endpoints.
 //!
 //! Tokens are stored with the configuration, so in a [cluster](../reference/cluster.md), all nodes
-//! accept them. Nodes with `database = off`, data planes and other read-only followers accept
-//! tokens, but can't issue them.
+//! accept them. Data planes and other read-only followers can't issue tokens. Neither can nodes
+//! with `database = off`, which accept those in the declarative configuration.
 //!
 //! # Scope
 //! Global, service or route.

@@ -30,8 +30,9 @@
 //! `X-Credential-Nbf`, `X-Credential-Sub`, `X-Credential-Aud`, `X-Credential-Iss` and
 //! `X-Credential-Jti`. `X-Credential-Identifier` is the token's `username`, `sub` or `client_id`.
 //!
-//! Tokens that are bound to a DPoP key are rejected, and one that is bound to a client certificate
-//! needs that certificate.
+//! Even if the server says that a token is active, it is rejected outside of its `nbf` and `exp`,
+//! if it is a refresh token, or if it is bound to a DPoP key. A token that is bound to a client
+//! certificate needs that certificate.
 //!
 //! A revoked token keeps working for up to `ttl` seconds.
 //!

@@ -32,10 +32,15 @@
 //!
 //! # Sessions
 //! Set `session_secret` in declarative files. With `database = off`, each node otherwise generates
-//! its own, and users must log in again whenever they reach another node.
+//! its own, as does a container with an empty data directory. Users must then log in again whenever
+//! they reach another node.
 //!
-//! After a login, users return to the URL that they had requested, if it has at most 2,200 bytes
-//! when compressed.
+//! Other plugins on the same host have their own logins, which displace each other if their cookies
+//! exceed 7 KiB together.
+//!
+//! After a login, users return to the URL that they had requested. A long URL is kept in the cookie
+//! `session2` meanwhile. If it has more than 2,200 bytes when compressed, they return to its path
+//! without the query, or to `/`.
 //!
 //! With the example above, users log out with a `POST` or `DELETE` request to a path that ends in
 //! `/logout`, for example from a form. For links, add `logout_methods: [GET]`; other websites can
@@ -70,20 +75,23 @@
 //!
 //! With `introspection`, `userinfo` or `introspect_jwt_tokens`, each node relies on the provider's
 //! confirmation of a token for 30 seconds, or for `cache_ttl_max`. A revoked token works for that
-//! long.
+//! long. So does an expired one if neither it nor the response says when it expires.
 //!
-//! Tokens that are bound to a DPoP key (`cnf.jkt`) are rejected. One that is bound to a client
-//! certificate (`cnf.x5t#S256`) needs that certificate, so add [mtls-auth](mtls-auth.md) or
+//! An access token is rejected if its `token_type` is `refresh_token`, or if it is bound to a DPoP
+//! key (`cnf.jkt`). One that is bound to a client certificate (`cnf.x5t#S256`) needs that
+//! certificate, so add [mtls-auth](mtls-auth.md) or
 //! [tls-handshake-modifier](tls-handshake-modifier.md), which ask clients for it.
 //!
 //! # Access
 //! Providers issue tokens for many services. Say which are for yours with `audience_required` or
 //! `scopes_required`. Without both, a token that a client sends must name one of `client_id` in its
-//! audience, or in `azp`, `client_id`, `appid` or `cid`.
+//! audience, or in `azp`, `client_id`, `appid` or `cid`. That isn't needed if `consumer_claim` is
+//! one of these four claims, so that each application must have a consumer.
 //!
-//! The plugin [acl](acl.md) can check the groups in `authenticated_groups_claim`. For a client with
-//! a consumer, its `allow` list needs `always_use_authenticated_groups` for that. Use `acl` for
-//! names with a space, which separates names in `groups_required` and `roles_required`.
+//! The plugin [acl](acl.md) can check the groups in `authenticated_groups_claim`. If the client has
+//! a consumer, `allow` only checks them with `always_use_authenticated_groups`. In
+//! `groups_required` and `roles_required`, a space separates names, so check names that contain one
+//! with `acl`.
 //!
 //! ID tokens are accepted as bearer tokens, for Google and GitHub Actions. To reject them, set
 //! `scopes_required`, or require an audience other than the client's ID.
@@ -96,8 +104,9 @@
 //! out of `auth_methods`, as these clients need a 401 and not a redirect.
 //!
 //! # Issuers
-//! With Entra ID's `/common` or `/organizations`, list each tenant's issuer in `issuers_allowed`.
-//! For its version 1.0 tokens, add `https://sts.windows.net/TENANT/`.
+//! A token's `iss` must be the issuer in the discovery document, or one in `issuers_allowed`. With
+//! Entra ID's `/common` or `/organizations`, list each tenant's issuer in `issuers_allowed`. For
+//! its version 1.0 tokens, add `https://sts.windows.net/TENANT/`.
 //!
 //! # Keys
 //! Each node fetches the provider's discovery document and keys in the background. In the Admin
@@ -130,7 +139,8 @@
 //! With `log_level = info`, the log says why requests got 401 or 403.
 //!
 //! Cookies have room for the tokens of users with about 150 groups. With more, logins fail with 500
-//! unless you set `session_storage: redis`.
+//! unless you set `session_storage: redis`. A token can then have 256 KiB, and a response of the
+//! provider 1 MiB.
 
 mod access;
 mod admin;

@@ -34,10 +34,10 @@
 //! `session` plugin with another `audience`.
 //!
 //! Sessions that `ldap-auth-advanced` has started are an exception: each route with that plugin
-//! checks `groups_required` again.
+//! checks `groups_required` again, and ignores the session if it looks for groups in another place.
 //!
 //! To prevent login CSRF, no session starts if a link or form of another website has led to the
-//! request. This needs HTTPS, and doesn't cover images and scripts, so avoid
+//! request. This protection needs HTTPS, and doesn't cover images and scripts, so avoid
 //! `cookie_same_site = None`.
 //!
 //! # Storage
@@ -59,8 +59,9 @@
 //!   persistent cookie of `remember`.
 //!
 //! A session also ends when the stored credential that has started it is deleted, gets another
-//! secret, or expires. A JWT or a provider's token only has to be valid at the login. Deleting a
-//! consumer ends all of its sessions.
+//! secret, or expires. A JWT or a provider's token only has to be valid at the login. For a user
+//! without a stored credential, the session ends when the consumer's `username` or `custom_id`
+//! changes. Deleting a consumer ends all of its sessions.
 //!
 //! In a declarative file, give each key and JWT credential an `id`. A generated one changes with
 //! its tags and its position, and its users then have to log in again.

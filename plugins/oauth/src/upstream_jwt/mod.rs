@@ -54,7 +54,7 @@
 //! | `authenticated_groups` | The groups from a token, directory or session |
 //!
 //! Claims without a value are omitted. A token isn't tied to one request: it is reused for the same
-//! claims during half of `ttl`.
+//! claims during half of `ttl`. It replaces any header with its name that the client has sent.
 //!
 //! Like other headers that plugins set, the token is part of the key of `proxy-cache`. If all
 //! callers are consumers, add the header to `ignore_headers` there, so that entries outlast it.

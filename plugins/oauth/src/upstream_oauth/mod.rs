@@ -35,7 +35,8 @@
 //! |---|---|
 //! | 502, or `idp_error_response_status_code` | The provider has issued no usable token |
 //!
-//! The log and `troop requests` have the provider's reason, which clients don't get.
+//! A usable token is a bearer token of at most 16 KiB. The log and `troop requests` have the
+//! provider's reason, which clients don't get.
 
 mod config;
 mod source;

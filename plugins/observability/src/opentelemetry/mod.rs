@@ -24,19 +24,20 @@
 //! upstream (`kong.balancer`) and the phases of each plugin. To leave some of these out, or to send
 //! no traces, use the setting `tracing_instrumentations`.
 //!
-//! If a request has [tracing headers](zipkin.md#tracing-headers), Troop continues its trace, unless
-//! they say that it isn't sampled. The default format is `w3c` (`traceparent`). Log records contain
-//! the trace's ID in `trace_id`.
+//! If a request has [tracing headers](zipkin.md#tracing-headers), Troop continues its trace. It
+//! sends no spans if they say that the trace isn't sampled. The default format is `w3c`
+//! (`traceparent`). Log records contain the trace's ID in `trace_id`.
 //!
 //! Values of `resource_attributes` can be templates like those of
 //! [request-transformer](request-transformer.md), such as `$(headers.x_tenant)`.
 //!
 //! If the server is unavailable, or responds with 429, 502, 503 or 504, Troop retries for up to
-//! `queue.max_retry_time`. Dropped records are counted in `troop_log_records_dropped_total`.
+//! `queue.max_retry_time`. After 413, it sends the batch again in halves. Other errors drop the
+//! batch. Dropped records are counted in `troop_log_records_dropped_total`.
 //!
 //! # Log messages
-//! `logs_endpoint` receives messages from Troop's own log. To send a record of each request, use
-//! [http-log](http-log.md).
+//! `logs_endpoint` receives messages from Troop's own log: those about the plugin's requests, and
+//! all that aren't about a request. To send a record of each request, use [http-log](http-log.md).
 //!
 //! # Metrics
 //! Set `metrics.endpoint` and the `metrics.enable_*` options that you need. Each node sends its own

@@ -40,8 +40,9 @@
 //!       service_identifier: service_id
 //! ```
 //!
-//! `stat_type` is `counter`, `gauge`, `histogram`, `meter`, `set` or `timer`. Counters and gauges
-//! also need a `sample_rate`. Set it to 1, as Troop sends every request anyway.
+//! If you give more than a metric's name, set `stat_type` to `counter`, `gauge`, `histogram`,
+//! `meter`, `set` or `timer`. Counters and gauges also need a `sample_rate`. Set it to 1: Troop
+//! sends every request anyway, so a lower rate inflates the counts.
 //!
 //! With thousands of requests per second, set `udp_packet_size: 1400` and
 //! `queue.max_batch_size: 100`, or the server may drop datagrams.

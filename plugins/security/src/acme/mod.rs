@@ -46,8 +46,10 @@
 //! names, set `max_on_demand_per_week` to 0.
 //!
 //! # Renewals and failures
-//! A certificate is renewed early if the server suggests it (ARI). New certificates need no reload.
-//! The wait after a failed order starts at `fail_backoff_minutes`, and doubles up to a day.
+//! A certificate is renewed `renew_threshold_days` before it expires, or earlier if the server
+//! suggests it (ARI). New certificates need no reload. The wait after a failed order starts at
+//! `fail_backoff_minutes`, and doubles up to a day. Orders that you start with `POST /acme` must
+//! wait too.
 //!
 //! # Storage
 //! Certificates are stored as `/certificates` with the tag `managed-by-acme`. Nodes of a cluster

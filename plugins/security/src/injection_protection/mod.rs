@@ -37,13 +37,13 @@
 //! `threat detected`.
 //!
 //! # Locations
-//! Percent-encoding, escape sequences, HTML entities and SQL comments are decoded first, up to
-//! three levels deep. An injection that is encoded more often can pass. Messages in WebSockets
-//! aren't checked, nor is the content of uploaded files that aren't valid UTF-8.
+//! Percent-encoding, escape sequences, HTML entities and SQL comments are decoded before a text is
+//! checked, up to three levels deep. An injection that is encoded more often can pass. Messages in
+//! WebSockets aren't checked, nor is the content of uploaded files that aren't valid UTF-8.
 //!
 //! If `locations` contains `body`, a body that can't be checked is handled like an injection. Such
-//! a body is compressed, larger than 1 MiB, in a charset such as UTF-16, or a multipart form that
-//! is malformed or has more than 1,000 parts.
+//! a body is compressed, larger than 1 MiB, declared to be in a charset such as UTF-16 or UTF-7, or
+//! a multipart form that is malformed or has more than 1,000 parts or a part in Base64.
 //!
 //! # Scope
 //! Global, service or route.

@@ -24,11 +24,13 @@
 //!
 //! # Requests
 //! A body is rejected if its type is in neither `checked_content_types` nor
-//! `allowed_content_types`, or if it can't be checked because it is compressed or in UTF-16.
+//! `allowed_content_types`, or if it can't be checked because it is compressed or in an encoding
+//! such as UTF-16.
 //!
 //! # Entities
 //! With `allow_dtd`, documents can define entities. Parameter entities, attribute lists, entities
-//! with elements, and references to later entities are still rejected.
+//! with elements, and references to later entities are still rejected. So is `&#38;` in an entity:
+//! use `&amp;` instead.
 //!
 //! **With `allow_dtd`, entities can refer to files and URLs.** Make sure that the upstream doesn't
 //! load them.

@@ -27,9 +27,9 @@
 //! Without a percentage, a single failure in the trial opens the circuit again.
 //!
 //! A request fails if the upstream times out, can't be reached, aborts its response, or responds
-//! with a status from 500 other than 501 and 505. The gateway's own responses don't count, nor do
-//! requests whose client disconnects or uploads slowly. The plugin has no effect with `aws-lambda`
-//! and `azure-functions`.
+//! with a status of 500 or higher other than 501 and 505. The gateway's own responses don't count,
+//! nor do requests whose client disconnects or uploads slowly. The plugin has no effect with
+//! `aws-lambda` and `azure-functions`.
 //!
 //! **Set the service's `read_timeout` below the time that your clients wait.** It is 60 seconds by
 //! default. If clients give up first, an upstream that hangs never opens the circuit.
@@ -41,7 +41,7 @@
 //! # Monitoring
 //! `GET /circuit-breakers` in the Admin API lists the circuits with their `state` and the number of
 //! `rejected` requests. The metric `troop_circuit_breaker_state` counts them, and each change is
-//! logged.
+//! logged. Fixing the service doesn't close its circuit before the next trial.
 //!
 //! # Scope
 //! Global, service or route.

@@ -46,24 +46,26 @@
 //! Arguments can be variables, and lists count with their length. A missing argument counts with
 //! its default value. If it has none, the field isn't multiplied, so make the argument mandatory in
 //! the schema. Values that a service may read as "no limit" give a query the highest possible cost:
-//! negative numbers, and `null` in place of a default.
+//! negative numbers, strings such as `"1_000"`, and `null` in place of a default, unless another
+//! argument in the same list of the decoration has a number.
 //!
-//! Troop asks the service for its schema (introspection), at the service's own path. If the service
-//! doesn't allow that, a decoration of `Person.friends` applies to the field `friends` of all
-//! types, and default values are unknown.
+//! Troop asks the service for its schema (introspection), at the service's own path. The first
+//! query waits up to 5 seconds for it. If the service doesn't allow introspection, a decoration of
+//! `Person.friends` applies to the field `friends` of all types, and a missing argument doesn't
+//! multiply its field, as default values are unknown.
 //!
 //! # Requests
 //! All operations of a batch count, and so do fields with `@skip` and `@include`.
 //! [Automatic persisted queries](https://www.apollographql.com/docs/apollo-server/performance/apq)
 //! work.
 //!
-//! Requests whose cost is unknown are rejected: WebSockets, file uploads, and documents that are
-//! stored on the server (`id`, `documentId`, `docId`, `doc_id` or `queryId`). Use a route without
-//! this plugin for them.
+//! The query and its variables must all be in the URL, or all in the body. Requests whose cost is
+//! unknown are rejected: WebSockets, file uploads, and documents that are stored on the server
+//! (`id`, `documentId`, `docId`, `doc_id` or `queryId`). Use a route without this plugin for them.
 //!
 //! Windows, strategies and headers work as in
 //! [rate-limiting-advanced](rate-limiting-advanced.md#windows), but queries over a limit don't
-//! count.
+//! count. Invalid and too expensive ones count 1, and so do requests without a query.
 //!
 //! # Scope
 //! Global, service, route or consumer. Bodies that aren't GraphQL are rejected, so use a global

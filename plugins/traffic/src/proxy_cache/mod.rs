@@ -59,8 +59,10 @@
 //! `response-transformer` remove from each hit. `jq` runs before a response is cached, so clear the
 //! cache after changing its program.
 //!
-//! Lua code runs for each hit too. If it can tell hits from misses, for example with
-//! `kong.response.get_source`, the cache stores its changes, and it must skip hits.
+//! Lua code runs for each hit too. If the code mentions something that tells hits from misses, such
+//! as `kong.response.get_source`, the cache stores the response with its changes, so the code must
+//! skip hits. A response is also stored as it is after `grpc-gateway` and the proxies for LLMs and
+//! MCP. If a transformer runs before any of these, it makes its changes to a hit a second time.
 //!
 //! # Cache-Control
 //! By default, responses are cached for `cache_ttl` seconds. With `cache_control`, upstreams decide
@@ -88,17 +90,22 @@
 //! `usage-page`, Lua plugins, and your own Rust plugins unless they are `copyable`.
 //!
 //! With **`stale-if-error`**, clients get the stale response instead of 500, 502, 503 or 504. This
-//! includes Troop's own errors, such as timeouts and open circuits.
+//! includes Troop's own errors, such as timeouts and open circuits. It doesn't include a plugin's
+//! rejection, an aborted body, or a request with `no-cache`.
 //!
 //! With `serve_stale`, responses with `must-revalidate`, `proxy-revalidate` or **`s-maxage`** are
 //! never served stale (RFC 9111, section 4.2.4). If you set `storage_ttl`, it must cover the stale
 //! time.
 //!
+//! A stale response is deleted when the next fetch gets 401, 403, 404, 410, a plugin's response, or
+//! a success or redirect that can't be cached.
+//!
 //! # Memory
 //! All plugins share `mem_cache_size`. When it is full, the least recently used responses are
 //! removed. To clear the cache, send `DELETE /proxy-cache` to the Admin API. To remove one
 //! response, use `DELETE /proxy-cache/KEY` with the value of `X-Cache-Key`. Both apply to all
-//! nodes.
+//! nodes. Removing one response returns 404 if no node had it, and 204 if one had it or can't be
+//! asked.
 //!
 //! # Redis
 //! With `strategy: redis`, responses are in Redis instead, and all nodes share them:

@@ -26,8 +26,8 @@
 //! `redis` policy and no `sync_rate`. Changing a limit doesn't reset its counters, but you can
 //! [read and reset a consumer's](../reference/traffic.md#quotas).
 //!
-//! Requests are counted per consumer, or by what `limit_by` says. Requests without that are counted
-//! by IP address.
+//! Requests are counted per consumer, or by something else with `limit_by`. Requests that lack the
+//! consumer or that value are counted by IP address.
 //!
 //! Clients without credentials share the limit of the `anonymous` consumer. To count them by IP
 //! address, add the plugin to this consumer, with `limit_by: ip`.
@@ -35,7 +35,8 @@
 //! IPv6 addresses with the same first 64 bits count as one client. With `limit_by: header`, clients
 //! can avoid the limit by changing the header, unless a proxy in front of Troop sets it.
 //!
-//! A known consumer's request that the gateway rejects doesn't use up `day`, `month` or `year`.
+//! A known consumer's request that the gateway rejects without forwarding it doesn't use up `day`,
+//! `month` or `year`. Shorter windows count it.
 //!
 //! # Plans
 //! A plan is a consumer group whose limit has a named `quota`:
@@ -64,8 +65,9 @@
 //! | `redis` | In Redis, under Kong's keys, so Troop and Kong can share them |
 //!
 //! `cluster` is the default on the members of a cluster and on nodes with followers. It also works
-//! [with PostgreSQL](../reference/postgres.md#limits), and keeps a single node's counts through
-//! restarts. With `database = off`, it works like `local`, whose counts end with a restart.
+//! [with PostgreSQL](../reference/postgres.md#limits). A single node with the embedded store saves
+//! its counts every 5 to 60 seconds and when it stops. With `database = off`, the policy works like
+//! `local`, whose counts end with a restart.
 //!
 //! With `redis`, each request takes one round trip. If you set `sync_rate`, nodes count locally, so
 //! clients can exceed the limit between syncs.

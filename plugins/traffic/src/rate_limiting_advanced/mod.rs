@@ -66,7 +66,8 @@
 //!
 //! In a planned failover, about a second of writes is lost, including purges of a cache. Give
 //! `sentinel_username` permission for `SENTINEL MASTER`, or the node switches about 10 seconds
-//! later.
+//! later. While no Sentinel responds, the node keeps its connection to the master, but doesn't
+//! reconnect.
 //!
 //! For Redis Cluster, list some of its nodes, as in
 //! `cluster_nodes: [{ip: redis-1.example.com, port: 6379}]`. If they know each other by IP address

@@ -24,12 +24,14 @@
 //! including credentials and the request ID. From the mirror's service, it takes the address, the
 //! protocol, the TLS options and the timeouts. That service's path and plugins don't apply.
 //!
-//! A request is copied just before it is proxied, so rejected requests and cache hits aren't.
-//! Neither are WebSockets, or the requests that `ai-mcp-proxy` sends for tools.
+//! A request is copied just before it is proxied, so rejected requests and cache hits aren't
+//! copied. Neither are WebSockets, or the requests that `ai-mcp-proxy` sends for tools.
 //!
 //! Clients never wait for a mirror. A copy isn't retried, and is dropped if it exceeds
-//! `max_backlog`, `max_concurrent` or the [node's limits](../reference/limits.md#sizes).
-//! `troop_mirrored_requests_total` counts copies by their `result`: `sent`, `failed` or `dropped`.
+//! `max_backlog`, `max_concurrent` or the [node's limits](../reference/limits.md#sizes). While
+//! three quarters of the node's connections to upstreams are in use, a copy is canceled after a
+//! second. `troop_mirrored_requests_total` counts copies by their `result`: `sent`, `failed` or
+//! `dropped`.
 //!
 //! # Scope
 //! Route.

@@ -20,13 +20,15 @@
 //!
 //! Once the limit is used up, a response with a cost is replaced by an empty 429. Set
 //! `block_on_first_violation` to reject all further requests before they reach the upstream. Since
-//! the cost is only known after the response, concurrent requests can exceed the limit.
+//! the cost is only known after the response, concurrent requests can exceed the limit. A negative
+//! cost adds to what is left.
 //!
 //! Clients see the limit in `X-RateLimit-Limit-video-day` and `X-RateLimit-Remaining-video-day`.
 //! The upstream gets `X-RateLimit-Remaining-video`. Operators can
 //! [read and reset a consumer's usage](../reference/traffic.md#quotas).
 //!
-//! Policies and outages work as in [rate-limiting](rate-limiting.md#policies).
+//! Policies and outages work as in [rate-limiting](rate-limiting.md#policies), but there is no
+//! `sync_rate`.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group. Two instances share counters if their

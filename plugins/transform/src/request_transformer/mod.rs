@@ -40,12 +40,12 @@
 //! Of the headers that control the connection, only `Host` can be changed, and only with `replace`.
 //!
 //! # Other spellings
-//! Many services read `Admin` or `admin[]` as `admin`, `user_id` as `user.id`, and the header
-//! `X_User` as `X-User`. So if you remove, rename or replace a name in a query, a form or a header,
-//! such other spellings of it are removed.
+//! Many services read `Admin` or `admin[]` as `admin`, and `user_id` as `user.id`. So if you
+//! remove, rename or replace a name in a query or form, such other spellings of it are removed.
+//! Likewise, any change to a header such as `X-User` removes `X_User`.
 //!
-//! In JSON, these operations also apply to the name in another case. To keep `Admin` as a field of
-//! its own, rename it to itself: `Admin:Admin`.
+//! In JSON, `remove`, `rename` and `replace` also apply to the name in another case. To keep
+//! `Admin` as a field of its own, rename it to itself: `Admin:Admin`.
 //!
 //! # Secrets
 //! The values that you add or replace are [hidden](../reference/security.md#secrets) in logs, in

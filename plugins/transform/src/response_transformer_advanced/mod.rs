@@ -8,6 +8,7 @@
 //! ```
 //!
 //! The operations are those of `response-transformer`, followed by `transform` and `allow.json`.
+//! But `rename` only applies to headers.
 //!
 //! `remove.headers` can also remove single values: `X-List:a` removes `a` from `X-List: a, b`, and
 //! `Set-Cookie:/^session=/` removes cookies that match the regular expression.
@@ -17,7 +18,8 @@
 //! # Nested JSON
 //! With `dots_in_keys: false`, names of JSON fields are paths. `[*]` matches all elements of an
 //! array, and `[1]` the first one. Objects that don't exist aren't created. In an array, the names
-//! in `remove.json`, `replace.json` and `allow.json` apply to each object.
+//! in `remove.json`, `replace.json` and `allow.json` apply to each object, and `allow.json` removes
+//! the other elements.
 //!
 //! ```yaml
 //! plugins:
@@ -43,6 +45,8 @@
 //! end
 //! ```
 //!
+//! If a function returns nothing, the body becomes `null`.
+//!
 //! If you list fields in `transform.json`, each function is called once for each field instead. It
 //! gets the table that contains the field, the field's key, and the `value` of an entry that has
 //! the form `name:value`. The function changes the table in place.
@@ -51,7 +55,7 @@
 //! up to 1 MiB.
 //!
 //! Without functions, bodies have the limits of `response-transformer`. If a body can't be
-//! modified, the client gets 502, unless the plugin would only add fields.
+//! modified, the client gets 502 or an aborted response, unless the plugin would only add fields.
 //!
 //! # Scope
 //! Global, service, route, consumer or consumer group.

@@ -39,7 +39,8 @@
 //!
 //! # Paths
 //! The whole path of a request is compared with the paths in the specification. With
-//! `include_base_path`, these get the prefix in `custom_base_path`, `basePath` or `servers`.
+//! `include_base_path`, requests need a prefix: `custom_base_path` if you set it, or else the
+//! specification's `basePath` or the path of one of its `servers`.
 //!
 //! # Selecting a response
 //! - **Status code:** the lowest one of the operation, a random one with `random_status_code`, or

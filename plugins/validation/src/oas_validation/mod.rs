@@ -47,26 +47,28 @@
 //!
 //! # Paths
 //! The whole path of a request is compared with the paths in the specification. With
-//! `include_base_path`, these get the prefix in `custom_base_path`, `basePath` or `servers`.
-//! Requests for other paths and methods are rejected. If a service could take a path for several
-//! operations, such as `/users/Invite` for `/users/invite` and `/users/{name}`, the request must be
-//! valid for all.
+//! `include_base_path`, requests need a prefix: `custom_base_path` if you set it, or else the
+//! specification's `basePath` or the path of one of its `servers`. Requests for other paths and
+//! methods are rejected. If a service could take a path for several operations, such as
+//! `/users/Invite` for `/users/invite` and `/users/{name}`, the request must be valid for all.
 //!
 //! # Requests
 //! Parameters in the path, the query, headers and cookies are validated with their `style` and
-//! `explode`. Objects in the query and names in another case are treated as in
-//! [request-validator](request-validator.md), whose [limits](request-validator.md#limits) apply
-//! too.
+//! `explode`. Objects in the query, and JSON names that only differ in case, are validated as in
+//! [request-validator](request-validator.md). Its [limits](request-validator.md#limits) apply to
+//! each request and response, but forms get no additional time for their size.
 //!
 //! Bodies must have one of the operation's media types. Of these, JSON and forms are validated. If
 //! an operation has no `requestBody`, it accepts any body.
 //!
-//! A body without a `Content-Type` is validated and proxied as `application/json`.
+//! A body without a `Content-Type` is validated and proxied as `application/json`. A URL-encoded
+//! form that starts with `{` or `[` is invalid.
 //!
 //! Properties with `readOnly` are accepted in requests, so your service must ignore them.
 //!
 //! In forms, `tags[]` and `tags[0]` are elements of a list, and `user[role]` is a field of an
-//! object. Deeper names such as `items[0][price]` count as additional fields.
+//! object. Deeper names such as `items[0][price]` count as additional fields. Other spellings of
+//! the schema's names, such as `Role` for `role`, are invalid.
 //!
 //! `header_parameter_check` also applies to headers that browsers and other plugins add, so list
 //! those in `allowed_header_parameters`.

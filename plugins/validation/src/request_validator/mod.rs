@@ -90,9 +90,10 @@
 //! # Limits
 //! Validating a request with JSON Schema can take 50 ms of processor time, and 1 ms more for each
 //! KiB of its body. Patterns with look-around or backreferences, and alternatives in recursive
-//! schemas, can need more. Such requests are rejected.
+//! schemas, can need more. Such requests are rejected. So are those with a name of more than 1 KiB,
+//! if the schema has `patternProperties`. A string with `format: regex` can have 4 KiB.
 //!
-//! A schema can have 4,000 references, or 400 if it has `unevaluatedProperties` or
+//! A schema can have 4,000 different references, or 400 if it has `unevaluatedProperties` or
 //! `unevaluatedItems`. Those inside `allOf` or `anyOf` count several times.
 //!
 //! # Scope
