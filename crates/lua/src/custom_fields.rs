@@ -8,8 +8,8 @@ use schema::{Field, FieldType};
 use serde::Deserialize;
 use serde_json::Value;
 use troop_kit::json_value;
-use troop_kit::logs::fields::{memory, path_of, set};
-use troop_kit::logs::finished::{FinishedRequest, RequestEncoder};
+use troop_kit::logs::fields::{path_of, set};
+use troop_kit::logs::record::record_of;
 use troop_plugin::exchange::RequestId;
 use troop_plugin::{Env, Exchange};
 
@@ -40,11 +40,6 @@ fn check(code: &Value) -> Result<(), String> {
 
 /// Creates the records of a log plugin.
 pub struct Recorder {
-    encoder: RequestEncoder,
-    custom: Arc<CustomFieldCode>,
-}
-
-struct CustomFieldCode {
     /// The paths of the fields, in the order of the functions in `source`.
     paths: Vec<Vec<String>>,
     source: Arc<LuaSource>,
@@ -68,39 +63,19 @@ impl Recorder {
             .log_records_dropped()
             .with_label_values(&[plugin, "custom field"]);
         Self {
-            encoder: RequestEncoder::new(plugin, env),
-            custom: Arc::new(CustomFieldCode {
-                paths,
-                source: LuaSource::new(LuaScope::Plugin, vec![chunks]),
-                owner: LuaOwner::new(plugin, env),
-                failures,
-            }),
+            paths,
+            source: LuaSource::new(LuaScope::Plugin, vec![chunks]),
+            owner: LuaOwner::new(plugin, env),
+            failures,
         }
     }
 
-    /// Calls `send` with the record of this request, usually a moment later and on another thread.
-    /// If a custom field fails, logs the error instead.
-    pub fn record(
-        &self,
-        x: &mut Exchange,
-        send: impl FnOnce(Bytes, &FinishedRequest) + Send + 'static,
-    ) {
-        let values = match self.custom.evaluate(x) {
-            Ok(values) => values,
-            Err(error) => return self.custom.report(&x.request_id, &error),
-        };
-        let bytes = values.iter().flatten().map(memory).sum();
-        let custom = Arc::clone(&self.custom);
-        self.encoder.encode_with(x, bytes, move |request| {
-            match custom.record(request, values) {
-                Ok(record) => send(record, request),
-                Err(error) => custom.report(&request.id, &error),
-            }
-        });
+    /// The record of this request. If a custom field fails, this logs the error instead.
+    pub fn record(&self, x: &mut Exchange) -> Option<Bytes> {
+        let record = (self.evaluate(x)).and_then(|values| self.with_values(x, values));
+        (record.inspect_err(|error| self.report(&x.request_id, error))).ok()
     }
-}
 
-impl CustomFieldCode {
     /// The value of each field; `None` removes it.
     fn evaluate(&self, x: &mut Exchange) -> Result<Vec<Option<Value>>, String> {
         if self.paths.is_empty() {
@@ -125,12 +100,8 @@ impl CustomFieldCode {
     }
 
     /// The record of a request, with these values in the fields.
-    fn record(
-        &self,
-        request: &FinishedRequest,
-        values: Vec<Option<Value>>,
-    ) -> Result<Bytes, String> {
-        let shared = request.record(&self.owner.services.redactor);
+    fn with_values(&self, x: &mut Exchange, values: Vec<Option<Value>>) -> Result<Bytes, String> {
+        let shared = record_of(x, &self.owner.services.redactor);
         if values.is_empty() {
             return Ok(shared);
         }
@@ -163,17 +134,10 @@ mod tests {
 
     use super::*;
 
-    fn sent(recorder: &Recorder, x: &mut Exchange) -> Option<Bytes> {
-        let sent = Arc::new(std::sync::OnceLock::new());
-        let target = Arc::clone(&sent);
-        recorder.record(x, move |record, _| target.set(record).expect("one record"));
-        sent.get().cloned()
-    }
-
     fn written(fields: Value) -> Option<Value> {
         let fields: CustomFieldsByLua = serde_json::from_value(fields).expect("a map of texts");
         let mut x = exchange("GET", "/p?a=1", &[("Accept", "*/*"), ("X-In", "in")]);
-        let record = sent(&Recorder::new("test", Some(&fields), &env()), &mut x)?;
+        let record = Recorder::new("test", Some(&fields), &env()).record(&mut x)?;
         Some(serde_json::from_slice(&record).expect("a record is JSON"))
     }
 
@@ -209,9 +173,9 @@ mod tests {
     fn without_fields_the_record_is_shared() {
         let mut x = exchange("GET", "/", &[]);
         let recorder = Recorder::new("test", None, &env());
-        let shared = FinishedRequest::of(&mut x).record(&Redactor::default());
+        let shared = record_of(&mut x, &Redactor::default());
         assert_eq!(
-            sent(&recorder, &mut x).map(|record| record.as_ptr()),
+            recorder.record(&mut x).map(|record| record.as_ptr()),
             Some(shared.as_ptr())
         );
     }
@@ -227,7 +191,7 @@ mod tests {
         let fields: CustomFieldsByLua =
             serde_json::from_value(json!({"bad": "return 1 / 0"})).expect("a map of texts");
         let recorder = Recorder::new("test", Some(&fields), &env);
-        assert_eq!(sent(&recorder, &mut exchange("GET", "/", &[])), None);
+        assert_eq!(recorder.record(&mut exchange("GET", "/", &[])), None);
         assert_eq!(
             env.services
                 .metrics

@@ -181,19 +181,37 @@ impl<'a> RequestSecrets<'a> {
         Some(Self(configured.chain(kept).chain(added).collect()))
     }
 
-    pub fn hide_in_headers(&self, headers: &mut Headers) {
-        let mut shown = Headers::new();
+    pub fn hide_in_headers<'h>(&self, headers: &'h Headers) -> Cow<'h, Headers> {
+        let mut fields = headers.iter();
+        if fields.all(|(name, value)| self.hidden_value(name, value).is_none()) {
+            return Cow::Borrowed(headers);
+        }
+
+        // The copy only provides enough memory.
+        let mut shown = headers.clone();
+        shown.clear();
         for (name, value) in headers.iter() {
             let hidden = self.hidden_value(name, value);
             shown.append_checked(name, hidden.as_ref().map_or(value, String::as_bytes));
         }
-        *headers = shown;
+        Cow::Owned(shown)
     }
 
     /// What to log for the value of a header or parameter. `None` if it has no secret.
     pub fn hidden_value(&self, name: &[u8], value: &[u8]) -> Option<String> {
+        if self.has_name(name) {
+            return Some(REDACTED.to_owned());
+        }
+
+        // Most secrets are only known by their names, which a text can have as parameters.
+        let has_only_names =
+            |secrets: &&LogSecrets| secrets.values.is_empty() && secrets.code.is_empty();
+        if self.0.iter().all(has_only_names) && !value.contains(&b'=') {
+            return None;
+        }
+
         let value = String::from_utf8_lossy(value);
-        if self.has_name(name) || self.is_from_code(name, &value) {
+        if self.is_from_code(name, &value) {
             return Some(REDACTED.to_owned());
         }
         match self.hide(&value) {

@@ -202,7 +202,7 @@ fn fill(template: &str, properties: &Map<String, Value>) -> Result<String, Strin
 #[cfg(test)]
 mod tests {
     use schema::json;
-    use troop_kit::logs::finished::FinishedRequest;
+    use troop_kit::logs::record::record_of;
     use troop_plugin::testing::{exchange_with_body, plugin, rejected_config, run};
     use troop_runtime::services::redact::Redactor;
 
@@ -297,7 +297,7 @@ mod tests {
             let headers = [("Content-Type", "application/json")];
             let mut x = exchange_with_body("POST", "/", &headers, body);
             run(plugin::<AiPromptTemplate>(config).access(&mut x)).expect("it is proxied");
-            let record = FinishedRequest::of(&mut x).record(&Redactor::default());
+            let record = record_of(&mut x, &Redactor::default());
             let record: Value = serde_json::from_slice(&record).expect("JSON");
             assert_eq!(record["ai"]["payload"]["original_request"], expected);
         }

@@ -56,7 +56,7 @@ use schema::types::Host;
 use schema::{Field, Record, Value, Violations, json};
 use serde::Deserialize;
 use troop_kit::logs::check_server;
-use troop_kit::logs::finished::{FinishedRequest, RequestEncoder};
+use troop_kit::logs::finished::FinishedRequest;
 use troop_kit::logs::queue::{OldQueueSettings, QueueConfig};
 use troop_kit::logs::record::Latencies;
 use troop_plugin::enterprise::EnterpriseOptions;
@@ -76,8 +76,7 @@ const LINE: usize = 96;
 pub struct Datadog {
     /// The metrics of one request are one record.
     outbox: Arc<Outbox>,
-    encoder: RequestEncoder,
-    lines: Arc<DatadogLines>,
+    lines: DatadogLines,
 }
 
 /// The metrics of a configuration.
@@ -216,19 +215,16 @@ impl Plugin for Datadog {
         );
         Ok(Self {
             outbox: server.pace(outbox, &options),
-            encoder: RequestEncoder::new(Self::NAME, env),
-            lines: Arc::new(DatadogLines {
+            lines: DatadogLines {
                 metrics: config.lines(),
                 status_tag: format!(",{}:", config.status_tag),
                 consumer_tag: format!(",{}:", config.consumer_tag),
-            }),
+            },
         })
     }
 
     fn log(&self, x: &mut Exchange) {
-        let (outbox, lines) = (Arc::clone(&self.outbox), Arc::clone(&self.lines));
-        self.encoder
-            .encode(x, move |request| outbox.push(lines.of(request)));
+        self.outbox.push(self.lines.of(&FinishedRequest::of(x)));
     }
 }
 
@@ -276,7 +272,7 @@ impl Config {
 impl DatadogLines {
     /// A line for each metric.
     fn of(&self, x: &FinishedRequest) -> Vec<u8> {
-        let latencies = Latencies::of(&x.timing);
+        let latencies = Latencies::of(x.timing);
         let service = x.service.as_deref().map_or("", name_or_host);
         let service = replace(replace(service.into(), &['.']), TAG_SEPARATORS);
         let mut buffer = itoa::Buffer::new();

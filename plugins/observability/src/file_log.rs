@@ -104,10 +104,9 @@ impl Plugin for FileLog {
     }
 
     fn log(&self, x: &mut Exchange) {
-        let (file, reopen) = (Arc::clone(&self.file), self.reopen);
-        self.recorder.record(x, move |record, request| {
-            file.append(record, request.timing.log_time(), reopen);
-        });
+        if let Some(record) = self.recorder.record(x) {
+            self.file.append(record, x.timing.log_time(), self.reopen);
+        }
     }
 }
 

@@ -170,9 +170,9 @@ impl Plugin for HttpLog {
     }
 
     fn log(&self, x: &mut Exchange) {
-        let (outbox, limit) = (self.outbox.clone(), self.max_record);
-        self.recorder
-            .record(x, move |record, _| outbox.push(shorten(record, limit)));
+        if let Some(record) = self.recorder.record(x) {
+            self.outbox.push(shorten(record, self.max_record));
+        }
     }
 }
 

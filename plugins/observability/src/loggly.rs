@@ -21,8 +21,6 @@
 //! # Scope
 //! Global, service, route, consumer or consumer group.
 
-use std::sync::Arc;
-
 use schema::types::{Host, Set};
 use schema::{Record, Violations};
 use serde::Deserialize;
@@ -46,7 +44,7 @@ pub struct Loggly {
     recorder: Recorder,
     severities: Severities,
     /// What follows the time in all messages: host, program, and the token and tags.
-    origin: Arc<str>,
+    origin: String,
 }
 
 #[derive(Clone, Debug, Deserialize, Record)]
@@ -119,7 +117,7 @@ impl Plugin for Loggly {
                 client_errors: config.client_errors_severity.unwrap_or(Severity::Info),
                 server_errors: config.server_errors_severity.unwrap_or(Severity::Info),
             },
-            origin: format!("{} kong - - {data}", env.services.node.hostname).into(),
+            origin: format!("{} kong - - {data}", env.services.node.hostname),
         })
     }
 
@@ -127,20 +125,22 @@ impl Plugin for Loggly {
         let Some(severity) = self.severities.of(x) else {
             return;
         };
-        let (outbox, origin) = (self.outbox.clone(), Arc::clone(&self.origin));
-        self.recorder.record(x, move |record, request| {
-            let now = OffsetDateTime::from(request.timing.started_at);
-            let header = format!(
-                "<{}>1 {:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z {origin} ",
-                FACILITY + severity as u8,
-                now.year(),
-                u8::from(now.month()),
-                now.day(),
-                now.hour(),
-                now.minute(),
-                now.second(),
-            );
-            outbox.push(datagram(&header, record));
-        });
+        let Some(record) = self.recorder.record(x) else {
+            return;
+        };
+
+        let origin = &self.origin;
+        let now = OffsetDateTime::from(x.timing.started_at);
+        let header = format!(
+            "<{}>1 {:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z {origin} ",
+            FACILITY + severity as u8,
+            now.year(),
+            u8::from(now.month()),
+            now.day(),
+            now.hour(),
+            now.minute(),
+            now.second(),
+        );
+        self.outbox.push(datagram(&header, record));
     }
 }

@@ -132,22 +132,24 @@ impl Plugin for Syslog {
         let Some(severity) = self.severities.of(x) else {
             return;
         };
-        let (outbox, priority) = (self.outbox.clone(), self.facility * 8 + severity as u8);
-        self.recorder.record(x, move |record, request| {
-            // the format of glibc's syslog()
-            let now = OffsetDateTime::from(request.timing.started_at);
-            let month = now.month().to_string();
-            let header = format!(
-                "<{priority}>{} {:2} {:02}:{:02}:{:02} kong[{}]: ",
-                &month[..3],
-                now.day(),
-                now.hour(),
-                now.minute(),
-                now.second(),
-                std::process::id()
-            );
-            outbox.push(datagram(&header, record));
-        });
+        let Some(record) = self.recorder.record(x) else {
+            return;
+        };
+
+        let priority = self.facility * 8 + severity as u8;
+        // the format of glibc's syslog()
+        let now = OffsetDateTime::from(x.timing.started_at);
+        let month = now.month().to_string();
+        let header = format!(
+            "<{priority}>{} {:2} {:02}:{:02}:{:02} kong[{}]: ",
+            &month[..3],
+            now.day(),
+            now.hour(),
+            now.minute(),
+            now.second(),
+            std::process::id()
+        );
+        self.outbox.push(datagram(&header, record));
     }
 }
 

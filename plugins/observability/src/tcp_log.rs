@@ -95,9 +95,8 @@ impl Plugin for TcpLog {
     }
 
     fn log(&self, x: &mut Exchange) {
-        let outbox = self.outbox.clone();
-        self.recorder.record(x, move |record, _| {
-            outbox.push([&record, &b"\n"[..]].concat())
-        });
+        if let Some(record) = self.recorder.record(x) {
+            self.outbox.push([&record, &b"\n"[..]].concat());
+        }
     }
 }

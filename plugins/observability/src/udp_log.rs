@@ -82,9 +82,8 @@ impl Plugin for UdpLog {
     }
 
     fn log(&self, x: &mut Exchange) {
-        let outbox = self.outbox.clone();
-        self.recorder.record(x, move |record, _| {
-            outbox.push(shorten(record, MAX_DATAGRAM));
-        });
+        if let Some(record) = self.recorder.record(x) {
+            self.outbox.push(shorten(record, MAX_DATAGRAM));
+        }
     }
 }

@@ -156,7 +156,7 @@ impl RequestTermination {
         let mut headers = x.request.headers.clone();
         let mut query = redactor.hide(x.query()).into_owned();
         if let Some(secrets) = RequestSecrets::of(x) {
-            secrets.hide_in_headers(&mut headers);
+            headers = secrets.hide_in_headers(&headers).into_owned();
             query = secrets.hide(&query).into_owned();
             if let Some(body) = body.as_mut().filter(|body| secrets.may_be_in(&text(body))) {
                 *body = Bytes::from_static(REDACTED.as_bytes());

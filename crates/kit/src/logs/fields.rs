@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 use troop_plugin::Exchange;
 
 use crate::json_value;
-use crate::logs::finished::SharedCopy;
+use crate::logs::record::SharedRecord;
 
 /// Fields that plugins have changed with `kong.log.set_serialize_value`, in order.
 #[derive(Clone, Default)]
@@ -24,30 +24,10 @@ pub enum FieldMode {
 /// Changes a field in the log records of a request. `None` removes it.
 pub fn change(x: &mut Exchange, path: Vec<String>, value: Option<Value>, mode: FieldMode) {
     x.shared::<AddedFields>().0.push((path, value, mode));
-    x.shared::<SharedCopy>().0 = None;
-}
-
-/// Approximate memory of a value, in bytes.
-pub fn memory(value: &Value) -> usize {
-    let contents: usize = match value {
-        Value::String(text) => text.len(),
-        Value::Array(values) => values.iter().map(memory).sum(),
-        Value::Object(fields) => fields
-            .iter()
-            .map(|(name, value)| name.len() + memory(value))
-            .sum(),
-        _ => 0,
-    };
-    size_of::<Value>() + contents
+    x.shared::<SharedRecord>().0 = None;
 }
 
 impl AddedFields {
-    /// Approximate memory, in bytes.
-    pub fn memory(&self) -> usize {
-        let values = self.0.iter().filter_map(|(_, value, _)| value.as_ref());
-        values.map(memory).sum()
-    }
-
     /// The record with these changes. Fields below a value that isn't an object are left out.
     pub fn apply(&self, record: &[u8]) -> Vec<u8> {
         let Ok(Value::Object(mut fields)) = json_value::parse(record) else {

@@ -19,8 +19,8 @@ use smallvec::SmallVec;
 use troop_http::{Headers, query};
 use troop_model::{WORKSPACE, WORKSPACE_ID};
 use troop_plugin::exchange::{Attempt, ResponseSource, Timing};
-use troop_plugin::local_unix_time;
 use troop_plugin::log_secrets::redactor_of_route;
+use troop_plugin::{Exchange, local_unix_time};
 use troop_runtime::services::redact::Redactor;
 
 use crate::logs::finished::FinishedRequest;
@@ -33,26 +33,36 @@ const MAX_COMPARED: usize = 32;
 /// The usual size of a record without its headers, in bytes.
 const USUAL_SIZE: usize = 1920;
 
-impl FinishedRequest {
-    /// The record as JSON, without a line break. Credentials are redacted.
-    pub fn record(&self, redactor: &Redactor) -> Bytes {
-        let record = self.record.get_or_init(|| {
-            let of_route = redactor_of_route(redactor, self.route.as_ref(), self.service.as_ref());
-            let redactor = of_route.as_deref().unwrap_or(redactor);
+/// The record that all plugins of a request use.
+#[derive(Default)]
+pub(super) struct SharedRecord(pub Option<Bytes>);
 
-            let headers = self.headers.size() + self.response_headers.size();
-            let mut json = RecordJson::with_capacity(USUAL_SIZE + headers);
-            match self.client.is_stream() {
-                true => json.value(SessionRecord::of(self)),
-                false => json.object(|json| write_record(json, self, redactor)),
-            }
-            let text = json.finish();
-            match &self.added_fields {
-                Some(added) => added.apply(&text).into(),
-                None => text.into(),
-            }
-        });
-        record.clone()
+/// The record as JSON, without a line break. Credentials are redacted.
+pub fn record_of(x: &mut Exchange, redactor: &Redactor) -> Bytes {
+    if let Some(SharedRecord(Some(record))) = x.find_shared() {
+        return record.clone();
+    }
+    let record = Bytes::from(encode(&FinishedRequest::of(x), redactor));
+    x.shared::<SharedRecord>().0 = Some(record.clone());
+    record
+}
+
+fn encode(x: &FinishedRequest, redactor: &Redactor) -> Vec<u8> {
+    let of_route = redactor_of_route(redactor, x.route.as_ref(), x.service.as_ref());
+    let redactor = of_route.as_deref().unwrap_or(redactor);
+
+    let headers = x.headers.size() + x.response_headers.size();
+    let mut json = RecordJson::with_capacity(USUAL_SIZE + headers);
+    if x.client.is_stream() {
+        json.value(SessionRecord::of(x));
+    } else {
+        json.object(|json| write_record(json, x, redactor));
+    }
+
+    let text = json.finish();
+    match x.added_fields {
+        Some(added) => added.apply(&text),
+        None => text,
     }
 }
 
@@ -148,14 +158,14 @@ fn write_record(json: &mut RecordJson, x: &FinishedRequest, redactor: &Redactor)
         .object(|json| write_request(json, x, redactor));
     write_redacted(json.key("upstream_uri"), &x.upstream_target, redactor);
     json.key("upstream_status")
-        .verbatim(upstream_status(&x.attempts).as_bytes());
+        .verbatim(upstream_status(x.attempts).as_bytes());
     json.key("response")
         .object(|json| write_response(json, x, redactor));
-    json.key("latencies").value(Latencies::of(&x.timing));
+    json.key("latencies").value(Latencies::of(x.timing));
     if x.route.is_some() {
-        json.key("tries").value(LoggedTries(&x.attempts, &x.timing));
+        json.key("tries").value(LoggedTries(x.attempts, x.timing));
     }
-    if let Some(id) = &x.credential {
+    if let Some(id) = x.credential {
         json.key("authenticated_entity")
             .object(|json| json.key("id").text(id));
     }
@@ -180,8 +190,8 @@ fn write_record(json: &mut RecordJson, x: &FinishedRequest, redactor: &Redactor)
     });
     json.key("workspace").verbatim(WORKSPACE_ID.as_bytes());
     json.key("workspace_name").verbatim(WORKSPACE.as_bytes());
-    json.optional("correlation_id", x.correlation_id.as_deref());
-    json.optional("trace_id", x.trace_ids.as_ref());
+    json.optional("correlation_id", x.correlation_id);
+    json.optional("trace_id", x.trace_ids);
 }
 
 fn write_redacted(json: &mut RecordJson, text: &str, redactor: &Redactor) {
@@ -192,7 +202,7 @@ fn write_redacted(json: &mut RecordJson, text: &str, redactor: &Redactor) {
 }
 
 fn write_request(json: &mut RecordJson, x: &FinishedRequest, redactor: &Redactor) {
-    let uri = redactor.hide(&x.target);
+    let uri = redactor.hide(x.target);
     let mut digits = itoa::Buffer::new();
     let port = digits.format(x.client.port);
     json.key("id").text(x.id.as_str());

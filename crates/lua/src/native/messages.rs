@@ -9,7 +9,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use troop_http::{Body, Headers, Method};
 use troop_kit::form;
 use troop_kit::logs::fields::{self, FieldMode, path_of};
-use troop_kit::logs::finished::FinishedRequest;
+use troop_kit::logs::record::record_of;
 use troop_kit::transform::buffered_body::{BufferedBody, BufferedPart};
 use troop_kit::{durations, json_value};
 use troop_plugin::exchange::{ResponseSource, UpstreamOptions};
@@ -388,10 +388,7 @@ fn captures(lua: &Lua, (): ()) -> mlua::Result<(Table, Table)> {
 }
 
 fn log_record(lua: &Lua, (): ()) -> mlua::Result<Value> {
-    let record =
-        with(
-            |current| Ok(FinishedRequest::of(current.x).record(&current.owner.services.redactor)),
-        )?;
+    let record = with(|current| Ok(record_of(current.x, &current.owner.services.redactor)))?;
     let record = json_value::parse(&record).unwrap_or_default();
     to_lua(lua, &record, Nulls::Dropped)
 }

@@ -703,7 +703,7 @@ fn log_records_can_be_changed() {
         &mut x,
         "kong.log.set_serialize_value('my.field', { 1, 'x' })",
     );
-    let record = troop_kit::logs::finished::FinishedRequest::of(&mut x).record(&Default::default());
+    let record = troop_kit::logs::record::record_of(&mut x, &Default::default());
     let record: serde_json::Value = serde_json::from_slice(&record).expect("JSON");
     assert_eq!(record["my"], json!({"field": [1, "x"]}));
 }

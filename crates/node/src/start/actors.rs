@@ -129,7 +129,6 @@ impl Actors {
         let _ = UpstreamLimitsActor::start(UpstreamLimits::of(&services), accounts, &arbiter);
         troop_runtime::metrics::accounts::register(&services);
         troop_proxy::http2::set_memory_limit(settings.http2_buffer_memory.0);
-        services.encoder.start(&services.tasks);
         let recent = &services.recent_requests;
         recent.start(&services.tasks, &services.metrics);
         let save_usage = saved_usage::load(&storage.store, &services);

@@ -21,6 +21,9 @@ use crate::services::delivery::window::{BatchInFlight, SendWindow};
 use crate::services::queue::{Queue, QueueOptions};
 use crate::services::tasks::Tasks;
 
+/// How long an idle sender collects records, so that not each one wakes it. Longer would be
+/// cheaper, but their datagrams are sent together and must fit into a server's receive buffer.
+const GATHER_FOR: Duration = Duration::from_millis(2);
 /// When the node stops, failed batches are retried with this pause, until the server has accepted
 /// nothing for this long.
 const LAST_RETRIES: Duration = Duration::from_secs(2);
@@ -338,7 +341,10 @@ where
     async fn run(self: Arc<Self>) {
         let mut is_behind = false;
         loop {
-            self.queue.ready().await;
+            if self.queue.waiting() == 0 {
+                self.queue.ready().await;
+                tokio::time::sleep(GATHER_FOR).await;
+            }
             let full = self.queue.wait_for(self.options.max_batch_size);
             // incomplete batches are sent after the delay
             let _ = tokio::time::timeout(self.options.max_coalescing_delay, full).await;

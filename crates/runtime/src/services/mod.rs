@@ -9,7 +9,6 @@ pub mod counter_owners;
 pub mod counters;
 pub mod delivery;
 pub mod disk_cache;
-pub mod encoder;
 pub mod entities;
 pub mod failing_secrets;
 pub mod failure_window;
@@ -71,8 +70,6 @@ pub struct Services {
     pub accounts: Arc<accounts::ServiceAccounts>,
     /// The circuits of circuit breakers.
     pub circuits: Arc<circuits::Circuits>,
-    /// Encodes log records, traces and metrics.
-    pub encoder: Arc<encoder::Encoder>,
     /// Log files.
     pub files: files::LogFiles,
     /// Sends log records to other servers.
@@ -110,7 +107,6 @@ pub struct Services {
 impl Services {
     /// Writes and sends the last log records. `left` is the rest of the time limit for stopping.
     pub async fn flush_logs(&self, left: Duration) {
-        self.encoder.flush(LOG_FLUSH_TIMEOUT).await;
         let (written, lost) = tokio::join!(
             self.files.flushed(LOG_FLUSH_TIMEOUT),
             self.deliveries.finish(left.max(LOG_FLUSH_TIMEOUT))

@@ -1,7 +1,7 @@
 use schema::{Value, json};
 use troop_http::Method;
 use troop_kit::llm_usage::LlmUsage;
-use troop_kit::logs::finished::FinishedRequest;
+use troop_kit::logs::record::record_of;
 use troop_plugin::exchange::hooks::UpstreamOutcome;
 use troop_plugin::testing::{exchange_with_body, message, plugin, rejected_config, run};
 use troop_runtime::services::redact::Redactor;
@@ -217,7 +217,7 @@ fn the_model_and_payloads_are_shown_if_configured() {
             true => json!({"request": sent(&mut x).to_string(), "response": answer}),
             false => Value::Null,
         };
-        let record = FinishedRequest::of(&mut x).record(&Redactor::default());
+        let record = record_of(&mut x, &Redactor::default());
         let record: Value = serde_json::from_slice(&record).expect("JSON");
         assert_eq!(record["ai"]["proxy"]["payload"], payload);
     }
@@ -242,7 +242,7 @@ fn streams_are_counted_however_they_end() {
 
         let usage = x.find_shared::<LlmUsage>();
         assert_eq!(usage.map(|usage| usage.prompt_tokens), Some(4));
-        let record = FinishedRequest::of(&mut x).record(&Redactor::default());
+        let record = record_of(&mut x, &Redactor::default());
         let record: Value = serde_json::from_slice(&record).expect("JSON");
         let logged = &record["ai"]["proxy"];
         assert_eq!(logged["usage"]["prompt_tokens"], 4);

@@ -19,9 +19,9 @@ pub fn ended(x: &FinishedRequest, index: usize) -> Instant {
 /// The host name of the server that was contacted: that of the service, or of the upstream's
 /// target. `None` if the target is ambiguous.
 pub fn host_name(x: &FinishedRequest, attempt: &Attempt) -> Option<String> {
-    let host = &x.upstream_host;
+    let host = x.upstream_host;
     let Some(upstream) = x.configuration.find::<Upstream>("name", host) else {
-        return Some(host.clone());
+        return Some(host.to_owned());
     };
     let targets = x.configuration.children::<Target>("upstream", upstream.id);
     let (mut same_port, mut other_port) = (Vec::new(), Vec::new());
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn the_host_name_is_that_of_the_target() {
-        let mut x = FinishedRequest::copy(&exchange("GET", "/", &[]));
+        let mut x = exchange("GET", "/", &[]);
         let now = Instant::now();
         let mut attempt = Attempt {
             ip: [10, 0, 0, 1].into(),
@@ -62,7 +62,10 @@ mod tests {
             status: None,
             error: None,
         };
-        assert_eq!(host_name(&x, &attempt).as_deref(), Some("upstream.test"));
+        assert_eq!(
+            host_name(&FinishedRequest::of(&x), &attempt).as_deref(),
+            Some("upstream.test")
+        );
         let id = "8f2e5a56-0000-4000-8000-000000000001";
         x.configuration = TestConfig::default()
             .with::<Upstream>(json!({"id": id, "name": "upstream.test"}))
@@ -71,10 +74,16 @@ mod tests {
             .with::<Target>(json!({"upstream": {"id": id}, "target": "c.test:82"}))
             .with::<Target>(json!({"upstream": {"id": id}, "target": "d.test:82"}))
             .configuration();
-        assert_eq!(host_name(&x, &attempt).as_deref(), Some("10.0.0.1"));
+        assert_eq!(
+            host_name(&FinishedRequest::of(&x), &attempt).as_deref(),
+            Some("10.0.0.1")
+        );
         (attempt.ip, attempt.port) = ([10, 0, 0, 2].into(), 81);
-        assert_eq!(host_name(&x, &attempt).as_deref(), Some("b.test"));
+        assert_eq!(
+            host_name(&FinishedRequest::of(&x), &attempt).as_deref(),
+            Some("b.test")
+        );
         attempt.port = 82;
-        assert_eq!(host_name(&x, &attempt), None);
+        assert_eq!(host_name(&FinishedRequest::of(&x), &attempt), None);
     }
 }

@@ -161,7 +161,7 @@ impl FieldType for ConsumerIdentifier {
 
 impl ConsumerIdentifier {
     /// `None` without a consumer, or if it doesn't have this identifier.
-    pub fn of(self, x: &FinishedRequest) -> Option<Cow<'_, str>> {
+    pub fn of<'a>(self, x: &'a FinishedRequest) -> Option<Cow<'a, str>> {
         let consumer = x.consumer.as_ref()?;
         match self {
             Self::ConsumerId => Some(consumer.id.to_string().into()),

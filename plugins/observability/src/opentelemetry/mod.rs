@@ -68,7 +68,7 @@ use schema::{Check, Field, FieldType, Object, Record, Value, Violations, json};
 use serde::Deserialize;
 use troop_kit::llm_usage::{EmbeddingsRequest, LlmUsage};
 use troop_kit::logs::check_server;
-use troop_kit::logs::finished::{FinishedRequest, RequestEncoder};
+use troop_kit::logs::finished::FinishedRequest;
 use troop_kit::logs::queue::{OldQueueSettings, QueueConfig};
 use troop_kit::mcp_call::{BodyTraceParent, McpCall};
 use troop_kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
@@ -97,8 +97,7 @@ use crate::opentelemetry::metrics::{MetricsConfig, MetricsExporter};
 use crate::opentelemetry::resource::ResourceAttributes;
 
 pub struct OpenTelemetry {
-    exporter: Arc<OtlpExporter>,
-    encoder: RequestEncoder,
+    exporter: OtlpExporter,
     propagation: Propagation,
     sampling_rate: f64,
     /// Whether all traces that clients record are continued.
@@ -312,8 +311,7 @@ impl Plugin for OpenTelemetry {
             redactor: Arc::clone(&env.services.redactor),
         };
         Ok(Self {
-            exporter: Arc::new(exporter),
-            encoder: RequestEncoder::new(Self::NAME, env),
+            exporter,
             propagation: Propagation::new(config.propagation, config.header_type, None),
             sampling_rate,
             follows_parent: config.sampling_strategy.as_deref()
@@ -348,18 +346,17 @@ impl Plugin for OpenTelemetry {
     fn log(&self, x: &mut Exchange) {
         if let Some(metrics) = &self.exporter.metrics {
             let embeds = x.find_shared::<EmbeddingsRequest>().is_some();
-            let model = x.find_shared::<LlmUsage>();
-            let model = model.filter(|_| metrics.config.enable_ai_metrics).cloned();
-            let call = x.find_shared::<McpCall>();
-            let call = call.filter(|_| metrics.config.enable_ai_metrics).cloned();
-            let metrics = Arc::clone(metrics);
-            self.encoder.encode(x, move |request| {
-                metrics.count(request, model.as_ref(), embeds);
-                if let Some(call) = &call {
-                    metrics.count_mcp(request, call);
-                }
-            });
+            let (request, counts_ai) = (FinishedRequest::of(x), metrics.config.enable_ai_metrics);
+            metrics.count(
+                &request,
+                x.find_shared::<LlmUsage>().filter(|_| counts_ai),
+                embeds,
+            );
+            if let Some(call) = x.find_shared::<McpCall>().filter(|_| counts_ai) {
+                metrics.count_mcp(&request, call);
+            }
         }
+
         let trace = self.take(x);
         if !trace.sampled && self.exporter.logs.is_none() {
             return;
@@ -367,20 +364,14 @@ impl Plugin for OpenTelemetry {
         let resource = self.resource.of_request(x);
         let recorded = x.shared::<LuaTrace>().take_spans();
         let runs = x.take_shared::<PluginRuns>().unwrap_or_default();
-        let call = x.find_shared::<McpCall>().cloned();
-        let exporter = Arc::clone(&self.exporter);
-        let headers = x.request.headers.clone();
-        self.encoder
-            .encode_with_headers(x, headers, move |request| {
-                exporter.export(
-                    request,
-                    &trace,
-                    &runs.0,
-                    &recorded,
-                    call.as_ref(),
-                    resource.as_ref(),
-                );
-            });
+        self.exporter.export(
+            &FinishedRequest::of(x),
+            &trace,
+            &runs.0,
+            &recorded,
+            x.find_shared::<McpCall>(),
+            resource.as_ref(),
+        );
     }
 }
 

@@ -44,12 +44,12 @@ pub fn of(
         }
     }
     if tracing.includes("dns_query") && resolves_name(x) {
-        for attempt in &x.attempts {
+        for attempt in x.attempts {
             let times = (attempt.balancer_started, attempt.started);
             let mut span = child(x, trace, "kong.dns".to_owned(), times);
             span.kind = CLIENT;
             span.attributes = vec![
-                KeyValue::new("dns.record.domain", x.upstream_host.as_str()),
+                KeyValue::new("dns.record.domain", x.upstream_host),
                 KeyValue::new(
                     "dns.record.port",
                     AttributeValue::Number(attempt.port.into()),
@@ -119,7 +119,7 @@ pub fn add_stable_attributes(spans: &mut [Span], x: &FinishedRequest, redactor: 
     let Some(root) = spans.first_mut() else {
         return;
     };
-    let target = redactor.hide(&x.target);
+    let target = redactor.hide(x.target);
     let (path, query) = target.split_once('?').unwrap_or((&target, ""));
     let agent = x.headers.get_str("user-agent").unwrap_or_default();
     let agent = redactor.hide(agent);
@@ -197,7 +197,7 @@ fn root(x: &FinishedRequest, trace: &RequestTrace, redactor: &Redactor) -> Span 
     span.parent_span_id = parent.unwrap_or_default();
     span.kind = SERVER;
     let host = host(&x.headers);
-    let url = format!("{}://{host}{}", x.client.scheme, redactor.hide(&x.target));
+    let url = format!("{}://{host}{}", x.client.scheme, redactor.hide(x.target));
     let flavor = match x.version.number() {
         "2" => "2.0",
         version => version,

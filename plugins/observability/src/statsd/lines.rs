@@ -170,7 +170,7 @@ impl StatsdLines {
 
     /// A line for each metric.
     pub fn of(&self, x: &FinishedRequest) -> Vec<u8> {
-        let latencies = Latencies::of(&x.timing);
+        let latencies = Latencies::of(x.timing);
         let mut lines = Vec::with_capacity(self.metrics.len() * LINE);
         let mut scope = ServiceScope::default();
         for metric in &self.metrics {
@@ -343,7 +343,7 @@ mod tests {
     fn lines(config: Value, x: &Exchange) -> String {
         let config = validated::<Statsd>(config).expect("a valid configuration");
         let config = schema::read(Config::record(), config).expect("a configuration");
-        let lines = StatsdLines::new(&config, "node-1.test").of(&FinishedRequest::copy(x));
+        let lines = StatsdLines::new(&config, "node-1.test").of(&FinishedRequest::of(x));
         String::from_utf8(lines).expect("text")
     }
 

@@ -66,7 +66,7 @@ use bytes::Bytes;
 use schema::types::Host;
 use schema::{Field, Record, Value, Violations, json};
 use serde::Deserialize;
-use troop_kit::logs::finished::RequestEncoder;
+use troop_kit::logs::finished::FinishedRequest;
 use troop_kit::logs::queue::{OldQueueSettings, QueueConfig};
 use troop_plugin::enterprise::EnterpriseOptions;
 use troop_plugin::listing::Listing;
@@ -84,8 +84,7 @@ use tags::TagStyle;
 pub struct Statsd {
     /// The metrics of one request are one record.
     outbox: Arc<Outbox>,
-    encoder: RequestEncoder,
-    lines: Arc<StatsdLines>,
+    lines: StatsdLines,
     /// Statuses of the requests that are sent. `None` for all.
     statuses: Option<Vec<RangeInclusive<u16>>>,
 }
@@ -224,8 +223,7 @@ impl Plugin for Statsd {
         let ranges = config.allow_status_codes.as_ref();
         Ok(Self {
             outbox: sender.server.pace(outbox, &options),
-            encoder: RequestEncoder::new(Self::NAME, env),
-            lines: Arc::new(StatsdLines::new(&config, &env.services.node.hostname)),
+            lines: StatsdLines::new(&config, &env.services.node.hostname),
             statuses: ranges.map(|ranges| ranges.iter().map(|range| statuses(range)).collect()),
         })
     }
@@ -237,9 +235,7 @@ impl Plugin for Statsd {
         {
             return;
         }
-        let (outbox, lines) = (Arc::clone(&self.outbox), Arc::clone(&self.lines));
-        self.encoder
-            .encode(x, move |request| outbox.push(lines.of(request)));
+        self.outbox.push(self.lines.of(&FinishedRequest::of(x)));
     }
 }
 

@@ -35,7 +35,6 @@
 
 mod spans;
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -43,8 +42,8 @@ use schema::types::{HeaderName, HttpUrl};
 use schema::{Record, Value, Violations};
 use serde::Deserialize;
 use smallvec::SmallVec;
-use troop_http::{Headers, Method};
-use troop_kit::logs::finished::RequestEncoder;
+use troop_http::Method;
+use troop_kit::logs::finished::FinishedRequest;
 use troop_kit::logs::queue::QueueConfig;
 use troop_kit::tracing::propagation::{HeaderType, Propagation, PropagationConfig};
 use troop_kit::tracing::{
@@ -63,8 +62,7 @@ const SPANS_AT_ONCE: usize = 1000;
 
 pub struct Zipkin {
     /// `None` if only headers are forwarded.
-    reporter: Option<Arc<ZipkinReporter>>,
-    encoder: RequestEncoder,
+    reporter: Option<ZipkinReporter>,
     propagation: Propagation,
     config: Config,
     trace: RequestState<ZipkinTrace>,
@@ -217,17 +215,16 @@ impl Plugin for Zipkin {
                 options.max_batch_size = SPANS_AT_ONCE;
                 options.max_coalescing_delay = Duration::ZERO;
             }
-            Arc::new(ZipkinReporter {
+            ZipkinReporter {
                 outbox: collector
                     .outbox(Self::NAME, options, env, json_list)
                     .catching_up(timeout),
                 config: config.clone(),
                 node_id: env.services.node.id.to_string(),
-            })
+            }
         });
         Ok(Self {
             reporter,
-            encoder: RequestEncoder::new(Self::NAME, env),
             propagation: Propagation::new(
                 config.propagation.clone(),
                 Some(config.header_type),
@@ -279,11 +276,7 @@ impl Plugin for Zipkin {
         if let Some(reporter) = &self.reporter
             && trace.sampled
         {
-            let reporter = Arc::clone(reporter);
-            self.encoder
-                .encode_with_headers(x, Headers::new(), move |request| {
-                    reporter.report(request, &trace)
-                });
+            reporter.report(&FinishedRequest::of(x), &trace);
         }
     }
 }

@@ -66,7 +66,7 @@ impl ZipkinReporter {
 struct RequestSpans<'a> {
     config: &'a Config,
     node_id: &'a str,
-    x: &'a FinishedRequest,
+    x: &'a FinishedRequest<'a>,
     trace: &'a ZipkinTrace,
     /// The name of the request's span, with which the names of the others start.
     name: String,

@@ -52,7 +52,7 @@ impl<'a> SessionRecord<'a> {
     pub fn of(x: &'a FinishedRequest) -> Self {
         // of a handshake that is passed through, only the server name is known
         let tls = x.client.tls.as_ref().filter(|tls| !tls.version.is_empty());
-        let latencies = Latencies::of(&x.timing);
+        let latencies = Latencies::of(x.timing);
         let (route, service) = (x.route.as_ref(), x.service.as_ref());
         Self {
             session: SessionPart {
@@ -74,7 +74,7 @@ impl<'a> SessionRecord<'a> {
                 kong: latencies.kong,
                 session: latencies.request,
             },
-            tries: route.map(|_| LoggedTries(&x.attempts, &x.timing)),
+            tries: route.map(|_| LoggedTries(x.attempts, x.timing)),
             route: route.and_then(|route| x.configuration.logged("routes", route.id)),
             service: service.and_then(|service| x.configuration.logged("services", service.id)),
             client_ip: x.client.ip,

@@ -13,7 +13,7 @@ use troop_plugin::testing::{TestConfig, exchange, row, via};
 use super::*;
 
 fn record(x: &mut Exchange, redactor: &Redactor) -> Bytes {
-    FinishedRequest::of(x).record(redactor)
+    record_of(x, redactor)
 }
 
 fn logged(x: &mut Exchange) -> Value {
