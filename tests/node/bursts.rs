@@ -255,6 +255,20 @@ fn a_burst_waits_longer_for_a_service_that_is_known_to_be_slow() {
 }
 
 #[test]
+fn a_burst_waits_for_the_usual_time_of_its_service_beside_other_services() {
+    let services = vec![
+        ("healthy", upstream_with(SLOW)),
+        ("other", healthy_upstream()),
+    ];
+    let node = start_with(&[], services);
+    for path in ["/healthy", "/other"] {
+        assert_eq!(node.proxy.get(path).status, 200);
+    }
+
+    assert_all_succeed(&mut burst(&node, MANY, CLOSE));
+}
+
+#[test]
 fn the_first_burst_waits_for_a_slow_service_that_has_the_node_to_itself() {
     let node = start_with(&[], vec![("healthy", upstream_with(SLOW))]);
     assert_all_succeed(&mut burst(&node, MANY, CLOSE));

@@ -8,8 +8,7 @@
 //! A queued request keeps its client's connection. If the node is full, clients of all services
 //! wait in the listener's backlog, and can only be reached by rejecting those before them. That is
 //! wrong for a healthy burst, and right for a flood that hangs. They only differ in whether
-//! responses follow, so the queue gives way once they are later than usual, or late enough for the
-//! other clients to notice.
+//! responses follow, so the queue gives way once they are later than usual.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -30,7 +29,11 @@ const MIN_PATIENCE_ALONE: Duration = Duration::from_secs(8);
 const MAX_WAIT_FACTOR: u32 = 5;
 /// Minimum and maximum time for which a silent service may keep clients of others waiting.
 const MIN_SILENCE: Duration = Duration::from_millis(100);
-const MAX_SILENCE: Duration = Duration::from_millis(300);
+const MAX_SILENCE: Duration = Duration::from_secs(1);
+/// The maximum if the service's latest request was slow, and not only one of many fast ones.
+const MAX_SILENCE_IF_SLOW: Duration = Duration::from_secs(5);
+/// The time for a service that has never responded, and so isn't known to be healthy.
+const FIRST_SILENCE: Duration = Duration::from_millis(300);
 /// Requests that are faster than this can't change any of these times.
 pub(crate) const NEGLIGIBLE_DURATION: Duration = Duration::from_millis(50);
 /// Maximum number of requests in one queue.
@@ -62,11 +65,12 @@ fn patience(usage: &ServiceUsage) -> Duration {
 
 /// How long a service may send no response while its queue keeps other clients out.
 fn expected_silence(usage: &ServiceUsage) -> Duration {
-    // A service that hasn't responded yet isn't known to be fast.
-    if usage.responses() == 0 {
-        return MAX_SILENCE;
-    }
-    (2 * usage.slowest_request()).clamp(MIN_SILENCE, MAX_SILENCE)
+    let Some(latest) = usage.latest_request() else {
+        return FIRST_SILENCE;
+    };
+
+    let maximum = (2 * latest).clamp(MAX_SILENCE, MAX_SILENCE_IF_SLOW);
+    (2 * usage.slowest_request()).clamp(MIN_SILENCE, maximum)
 }
 
 /// A request's place in a queue. The last one removes the queue when it is dropped.
@@ -182,16 +186,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_service_that_is_known_to_be_fast_gives_way_early() {
+    fn only_a_service_that_is_known_to_be_slow_gives_way_late() {
         let usage = Arc::<ServiceAccounts>::default().of(Uuid::from_u128(1));
-        assert_eq!(expected_silence(&usage), MAX_SILENCE);
+        assert_eq!(expected_silence(&usage), FIRST_SILENCE);
 
         usage.count_response();
         assert_eq!(expected_silence(&usage), MIN_SILENCE);
 
-        usage.note_duration(Duration::from_millis(80));
-        assert_eq!(expected_silence(&usage), Duration::from_millis(160));
+        usage.count_response();
+        usage.note_duration(Duration::from_secs(2));
+        assert_eq!(expected_silence(&usage), Duration::from_secs(4));
         usage.note_duration(Duration::from_secs(60));
+        assert_eq!(expected_silence(&usage), MAX_SILENCE_IF_SLOW);
+
+        usage.count_response();
         assert_eq!(expected_silence(&usage), MAX_SILENCE);
     }
 

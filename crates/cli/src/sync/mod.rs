@@ -104,13 +104,18 @@ impl ConfiguredNode {
 
     /// Only reads the entities with a tag. That is useless for Kong, which has no dry runs, and
     /// without a database, where a sync replaces everything.
-    fn read_tagged(node: &NodeAccess, name: Program, tag: &str) -> anyhow::Result<Option<Self>> {
+    fn read_tagged(
+        node: &NodeAccess,
+        name: Program,
+        tag: &str,
+        will_change: bool,
+    ) -> anyhow::Result<Option<Self>> {
         let connection = NodeConnection::open(node, name)?;
         let root = connection.call("GET", "/", "")?.json("GET /")?;
         if !root["troop_version"].is_string() || root["configuration"]["database"] == "off" {
             return Ok(None);
         }
-        Self::read_rows(node, connection, &root, true, Some(tag)).map(Some)
+        Self::read_rows(node, connection, &root, will_change, Some(tag)).map(Some)
     }
 
     /// `root` is the node's response to `GET /`.
@@ -389,7 +394,7 @@ pub fn sync(
 ) -> CommandResult {
     let read = || ConfiguredNode::read_for(&options.node, name, !dry_run);
     let document = StateDocument::read(&options.files(), options)?;
-    let compare_tagged = || TaggedComparison::of(&document, options, name);
+    let compare_tagged = || TaggedComparison::of(&document, options, !dry_run, name);
     let plan_with = |mut state: ConfiguredNode| {
         let (file, found) = state.compare_or_reread(&document, options, name)?;
         anyhow::Ok(SyncPlan {
@@ -400,8 +405,7 @@ pub fn sync(
         })
     };
 
-    let tagged = if dry_run { None } else { compare_tagged()? };
-    let mut plan = match tagged.and_then(|compared| compared.plan(how)) {
+    let mut plan = match compare_tagged()?.and_then(|compared| compared.plan(how)) {
         Some(plan) => plan,
         None => plan_with(read()?)?,
     };

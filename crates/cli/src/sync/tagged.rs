@@ -27,6 +27,7 @@ impl TaggedComparison {
     pub fn of(
         document: &StateDocument,
         options: &SyncOptions,
+        will_change: bool,
         name: Program,
     ) -> anyhow::Result<Option<Self>> {
         // These characters would join several tags in a query.
@@ -34,7 +35,8 @@ impl TaggedComparison {
         let Some(tag) = tags.find(|tag| !tag.is_empty() && !tag.contains([',', '/'])) else {
             return Ok(None);
         };
-        let Some(state) = ConfiguredNode::read_tagged(&options.node, name, tag)? else {
+        let Some(state) = ConfiguredNode::read_tagged(&options.node, name, tag, will_change)?
+        else {
             return Ok(None);
         };
 

@@ -104,6 +104,9 @@ pub struct ServiceUsage {
     slowest_millis: AtomicU64,
     /// The value of `responses` when that request ended.
     slowest_at: AtomicU64,
+    /// Like these two, for the last request whose duration was noted.
+    latest_millis: AtomicU64,
+    latest_at: AtomicU64,
     /// The state when the service was last seen to make progress, for the connections of clients
     /// and for those to upstreams.
     last_progress: Mutex<[Option<Checkpoint>; 2]>,
@@ -176,6 +179,8 @@ impl ServiceAccounts {
             responses: AtomicU64::new(0),
             slowest_millis: AtomicU64::new(0),
             slowest_at: AtomicU64::new(0),
+            latest_millis: AtomicU64::new(0),
+            latest_at: AtomicU64::new(0),
             last_progress: Mutex::default(),
             last_change: Mutex::default(),
             rejections: Default::default(),
@@ -215,14 +220,18 @@ impl ServiceUsage {
     }
 
     /// The number of responses so far.
-    pub fn responses(&self) -> u64 {
+    fn responses(&self) -> u64 {
         self.responses.load(Ordering::Relaxed)
     }
 
     /// Notes how long a successful request has held its connections.
     pub fn note_duration(&self, duration: Duration) {
+        let millis = duration.as_millis() as u64;
+        self.latest_millis.store(millis, Ordering::Relaxed);
+        self.latest_at
+            .fetch_max(self.responses(), Ordering::Relaxed);
+
         if duration > self.slowest_request() {
-            let millis = duration.as_millis() as u64;
             self.slowest_millis.store(millis, Ordering::Relaxed);
             self.slowest_at.store(self.responses(), Ordering::Relaxed);
         }
@@ -235,6 +244,18 @@ impl ServiceUsage {
             return Duration::ZERO;
         }
         Duration::from_millis(self.slowest_millis.load(Ordering::Relaxed))
+    }
+
+    /// The last duration that was noted, or zero if the service has responded since then. It is
+    /// `None` before the service's first response.
+    pub fn latest_request(&self) -> Option<Duration> {
+        match self.responses() {
+            0 => None,
+            count if count > self.latest_at.load(Ordering::Relaxed) => Some(Duration::ZERO),
+            _ => Some(Duration::from_millis(
+                self.latest_millis.load(Ordering::Relaxed),
+            )),
+        }
     }
 
     /// Whether the node has no other service. Routes without a service count once they are used.
