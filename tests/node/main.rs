@@ -65,6 +65,7 @@ mod start;
 mod sync;
 mod sync_ids;
 mod sync_order;
+mod sync_tags;
 mod three_nodes;
 mod tls;
 mod traffic;

@@ -1,17 +1,18 @@
 //! Remembers the compressed form of cached bodies, so that a popular one is only compressed once.
 
-use std::sync::LazyLock;
+use std::cell::RefCell;
+use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use lru::LruCache;
-use parking_lot::Mutex;
 
-/// Maximum size of all remembered bodies in both forms, in bytes.
-const MAX_SIZE: usize = 16 << 20;
-/// What an entry takes besides its bodies, in bytes.
-const OVERHEAD: usize = 128;
+/// Maximum size of the bodies that a worker remembers, in both forms, in bytes.
+const MAX_SIZE: usize = 4 << 20;
+const MAX_BODIES: NonZeroUsize = NonZeroUsize::new(1024).expect("it isn't zero");
 
-static RECENT: LazyLock<Mutex<CompressedBodies>> = LazyLock::new(Mutex::default);
+thread_local! {
+    static RECENT: RefCell<CompressedBodies> = RefCell::default();
+}
 
 /// The address and length of a body, and the level of compression.
 type BodyKey = (usize, usize, u32);
@@ -25,7 +26,7 @@ struct CompressedBodies {
 impl Default for CompressedBodies {
     fn default() -> Self {
         Self {
-            entries: LruCache::unbounded(),
+            entries: LruCache::new(MAX_BODIES),
             size: 0,
         }
     }
@@ -33,13 +34,14 @@ impl Default for CompressedBodies {
 
 impl CompressedBodies {
     fn insert(&mut self, key: BodyKey, forms: [Bytes; 2]) {
-        let size_of = |forms: &[Bytes; 2]| OVERHEAD + forms[0].len() + forms[1].len();
+        let size_of = |forms: &[Bytes; 2]| forms[0].len() + forms[1].len();
         if size_of(&forms) > MAX_SIZE / 2 {
             return;
         }
 
         self.size += size_of(&forms);
-        self.size -= self.entries.put(key, forms).as_ref().map_or(0, size_of);
+        let replaced = self.entries.push(key, forms);
+        self.size -= replaced.map_or(0, |(_, forms)| size_of(&forms));
         while self.size > MAX_SIZE
             && let Some((_, oldest)) = self.entries.pop_lru()
         {
@@ -51,14 +53,15 @@ impl CompressedBodies {
 /// The remembered result of `compress` for this body, or else a new one.
 pub(super) fn get(body: &Bytes, level: u32, compress: impl FnOnce() -> Bytes) -> Bytes {
     let key = (body.as_ptr().addr(), body.len(), level);
-    if let Some([_, compressed]) = RECENT.lock().entries.get(&key) {
-        return compressed.clone();
+    let known = RECENT.with_borrow_mut(|recent| Some(recent.entries.get(&key)?[1].clone()));
+    if let Some(compressed) = known {
+        return compressed;
     }
 
     // The copy has no spare capacity, which wouldn't be counted.
     let compressed = Bytes::copy_from_slice(&compress());
     let forms = [body.clone(), compressed.clone()];
-    RECENT.lock().insert(key, forms);
+    RECENT.with_borrow_mut(|recent| recent.insert(key, forms));
     compressed
 }
 
@@ -80,13 +83,16 @@ mod tests {
 
     #[test]
     fn the_oldest_bodies_make_room() {
-        let (mut bodies, megabyte) = (CompressedBodies::default(), Bytes::from(vec![0; 1 << 20]));
+        let (mut bodies, body) = (
+            CompressedBodies::default(),
+            Bytes::from(vec![0; MAX_SIZE / 8]),
+        );
         for address in (0..20).chain([19]) {
-            bodies.insert((address, 0, 0), [megabyte.clone(), megabyte.clone()]);
+            bodies.insert((address, 0, 0), [body.clone(), body.clone()]);
         }
 
         let kept: Vec<_> = bodies.entries.iter().map(|(key, _)| key.0).collect();
-        assert_eq!(kept, [19, 18, 17, 16, 15, 14, 13]);
-        assert_eq!(bodies.size, 7 * ((2 << 20) + OVERHEAD));
+        assert_eq!(kept, [19, 18, 17, 16]);
+        assert_eq!(bodies.size, MAX_SIZE);
     }
 }
